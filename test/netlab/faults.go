@@ -32,11 +32,20 @@ func (s *Segment) Faults(seed uint64, kinds ...Kind) iter.Seq2[int, Fault] {
 		r := rand.New(rand.NewPCG(seed, 0))
 		for i := 1; ; i++ {
 			f := kinds[r.IntN(len(kinds))](s, r)
-			f.Hold = 200*time.Millisecond + time.Duration(r.Int64N(int64(5*time.Second)))
+			f.Hold += 200*time.Millisecond + time.Duration(r.Int64N(int64(5*time.Second)))
 			if !yield(i, f) {
 				return
 			}
 		}
+	}
+}
+
+// Lasting returns a kind like k whose faults last longer by d.
+func Lasting(d time.Duration, k Kind) Kind {
+	return func(s *Segment, r *rand.Rand) Fault {
+		f := k(s, r)
+		f.Hold += d
+		return f
 	}
 }
 
@@ -70,37 +79,34 @@ func AgentDies(s *Segment, r *rand.Rand) Fault {
 	return Fault{Text: "the agent of " + n.Name + " is killed", Node: n, Break: n.KillAgent, Mend: n.StartAgain}
 }
 
-// AgentHangs pauses a node's agent with SIGSTOP and later resumes it.
-func AgentHangs(s *Segment, r *rand.Rand) Fault {
-	n := s.one(r)
-	return hang(n, "agent", func() []int { return []int{n.agent.Process.Pid, n.AgentPID()} }) // with nsenter, which would stop itself
-}
+// AgentHangs pauses a node's agent and later resumes it.
+func AgentHangs(s *Segment, r *rand.Rand) Fault { return ProcessHangs("agent")(s, r) }
 
-// ProcessHangs is like AgentHangs for a node's `holdfast <command>` process.
+// ProcessHangs pauses a node's `holdfast <command>` process and later resumes it.
 func ProcessHangs(command string) Kind {
 	return func(s *Segment, r *rand.Rand) Fault {
 		n := s.one(r)
-		return hang(n, command, func() []int { return []int{n.Process(command)} })
+		var resume func()
+		return Fault{Text: "the " + command + " of " + n.Name + " hangs", Node: n, Break: func() { resume = n.Pause(command) }, Mend: func() { resume() }}
 	}
 }
 
-func hang(n *Node, what string, find func() []int) Fault {
-	var pids []int
-	return Fault{
-		Text: "the " + what + " of " + n.Name + " hangs", Node: n,
-		Break: func() {
-			pids = find()
-			for _, pid := range pids {
-				if pid == 0 || unix.Kill(pid, unix.SIGSTOP) != nil {
-					n.T.Fatalf("stop the %s of %s: none runs", what, n.Name)
-				}
-			}
-		},
-		Mend: func() {
-			for _, pid := range slices.Backward(pids) {
-				unix.Kill(pid, unix.SIGCONT) //nolint:errcheck // it may have been ended meanwhile
-			}
-		},
+// Pause sends SIGSTOP to the node's `holdfast <command>` process. resume sends SIGCONT.
+func (n *Node) Pause(command string) (resume func()) {
+	n.T.Helper()
+	pids := []int{n.Process(command)}
+	if command == "agent" && n.agent != nil {
+		pids = []int{n.agent.Process.Pid, n.AgentPID()} // with nsenter, which would stop itself
+	}
+	for _, pid := range pids {
+		if pid == 0 || unix.Kill(pid, unix.SIGSTOP) != nil {
+			n.T.Fatalf("stop the %s of %s: none runs", command, n.Name)
+		}
+	}
+	return func() {
+		for _, pid := range slices.Backward(pids) {
+			unix.Kill(pid, unix.SIGCONT) //nolint:errcheck // it may have been ended meanwhile
+		}
 	}
 }
 
@@ -123,12 +129,6 @@ func strike(command, text string, sig unix.Signal) Kind {
 			}
 		}}
 	}
-}
-
-// DiskFull fills a node's disk, which must come from LimitDisk.
-func DiskFull(s *Segment, r *rand.Rand) Fault {
-	n := s.one(r)
-	return Fault{Text: "the disk of " + n.Name + " is full", Node: n, Break: n.FillDisk, Mend: n.FreeDisk}
 }
 
 // ContainerDies sends SIGKILL to the init process of one of a node's containers, if it has any.

@@ -119,9 +119,12 @@ type Node struct {
 	flags   []string      // the agent's most recent flags
 	ended   chan struct{} // closed when the agent exits
 	links   []link
-	private []string // directories not shared with the host
+	private []string   // directories not shared with the host
+	disk    *blockDisk // nil if all data is on the host's file system
 
 	machine *Machine // nil if the node is a set of namespaces on the host
+
+	stopClock func() // stops applying the offset of SetClock to new processes
 }
 
 // New boots a node; it is powered off and removed when the test ends.
@@ -211,7 +214,7 @@ func (n *Node) emptyRun() error {
 }
 
 // PowerOff kills everything on the node at once. As in a real power cut, no FIN or RST reaches its
-// peers. It does nothing if the node is already off.
+// peers. A disk from LimitDisk loses all writes that were not flushed. It does nothing if the node is already off.
 func (n *Node) PowerOff() {
 	if n.init == nil {
 		return
@@ -221,6 +224,10 @@ func (n *Node) PowerOff() {
 	}
 	n.init.Process.Kill() //nolint:errcheck // it may be gone already
 	n.stdin.Close()
+	if n.disk != nil {
+		n.onDisk("cut off", (*blockDisk).fail)
+		defer n.onDisk("recover", (*blockDisk).remount)
+	}
 	if n.agent != nil {
 		n.awaitExit() // must come first: init cannot exit until processes with parents outside the node are reaped
 	}

@@ -195,7 +195,7 @@ func (s *Segment) fault(c cable, verdict string) {
 // applyLocked replaces all rules of the hub in one transaction.
 func (s *Segment) applyLocked() {
 	s.T.Helper()
-	rules := []string{"table bridge faults", "delete table bridge faults", "table bridge faults {", "chain forwarded {", "type filter hook forward priority 0;"}
+	rules := []string{"table bridge faults", "delete table bridge faults", "table bridge faults {", s.containersChain(), "chain forwarded {", "type filter hook forward priority 0;"}
 	for c, verdict := range s.faults {
 		rule := verdict
 		if c.to != "" {

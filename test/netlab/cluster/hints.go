@@ -27,6 +27,7 @@ func (l *lab) hints(out io.Writer) error {
 		"  %[1]s kill %[2]s              cut its power     %[1]s boot %[2]s\n"+
 		"  %[1]s cut %[3]s %[2]s            one direction     %[1]s isolate %[2]s\n"+
 		"  %[1]s slow %[2]s 1mbit        also: lose %[2]s 30\n"+
+		"  %[1]s -h                   more faults: disks, clocks, links, processes\n"+
 		"  %[1]s heal                 everything passes again\n"+
 		"  %[4]s node ls\n"+
 		"  %[4]s plan --why web     why each replica is where it is\n"+

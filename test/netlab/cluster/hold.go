@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -23,15 +24,21 @@ type lab struct {
 	segment *netlab.Segment
 	off     map[string]bool // nodes without power
 	bin     string
-	host    string // the host's network device, or ""
-	self    string // the name this program was invoked by
+	host    string   // the host's network device, or ""
+	self    string   // the name this program was invoked by
+	repairs []func() // what heal undoes besides the network and the disks
 }
 
 // hold creates the cluster and serves commands one at a time until it is told to stop.
-func hold(t netlab.TB, p stateDir, nodes int, host string) {
+func hold(t netlab.TB, p stateDir, nodes int, host, disk string) {
 	l := &lab{t: t, off: map[string]bool{}, bin: netlab.Binary(t), host: host, self: os.Args[0]}
 	t.Cleanup(func() { os.RemoveAll(p.dir) }) //nolint:errcheck // best-effort cleanup
 	l.segment = netlab.Cluster(t, nodes)
+	if disk != "" {
+		for _, n := range l.segment.Nodes {
+			n.LimitDisk(disk)
+		}
+	}
 	if host != "" {
 		l.segment.AttachHost(host, lastOf(l.segment))
 	}
@@ -116,16 +123,52 @@ type command struct {
 var commands = map[string]command{
 	"hints":  {0, func(l *lab, out io.Writer, _ []string) error { return l.hints(out) }},
 	"status": {0, func(l *lab, out io.Writer, _ []string) error { return l.status(out) }},
-	"heal":   {0, func(l *lab, _ io.Writer, _ []string) error { l.segment.Heal(); return nil }},
+	"heal":   {0, func(l *lab, _ io.Writer, _ []string) error { l.heal(); return nil }},
 	"kill": {1, onNode(func(l *lab, n *netlab.Node, _ []string) error {
 		n.PowerOff()
 		l.off[n.Name] = true
 		return nil
 	})},
-	"stop":    {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { return l.stop(n) })},
-	"boot":    {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { return l.boot(n) })},
-	"isolate": {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { l.segment.Isolate(n); return nil })},
-	"slow":    {2, onNode(func(l *lab, n *netlab.Node, rest []string) error { l.segment.Slow(n, rest[0]); return nil })},
+	"stop":           {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { return l.stop(n) })},
+	"boot":           {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { return l.boot(n) })},
+	"isolate":        {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { l.segment.Isolate(n); return nil })},
+	"slow":           {2, onNode(func(l *lab, n *netlab.Node, rest []string) error { l.segment.Slow(n, rest[0]); return nil })},
+	"flap":           {1, onNode(func(_ *lab, n *netlab.Node, _ []string) error { n.FlapLink(); return nil })},
+	"cut-containers": {1, onNode(func(l *lab, n *netlab.Node, _ []string) error { l.segment.BreakContainerNetwork(n); return nil })},
+	"disk": {2, oneOf(map[string]func(*netlab.Node){
+		"hang": (*netlab.Node).HangDisk, "fail": (*netlab.Node).FailDisk, "read-only": (*netlab.Node).ProtectDisk,
+		"slow": func(n *netlab.Node) { n.SlowDisk(200 * time.Millisecond) },
+	})},
+	"flush": {2, oneOf(map[string]func(*netlab.Node){
+		"routes": (*netlab.Node).FlushRoutes, "addresses": (*netlab.Node).FlushAddresses, "neighbors": (*netlab.Node).FlushNeighbors,
+		"sysctls": (*netlab.Node).ResetSysctls, "firewall": (*netlab.Node).FlushFirewall,
+	})},
+	"pause": {2, onNode(func(l *lab, n *netlab.Node, rest []string) error {
+		l.repairs = append(l.repairs, n.Pause(rest[0]))
+		return nil
+	})},
+	"clock": {2, onNode(func(l *lab, n *netlab.Node, rest []string) error {
+		offset, err := time.ParseDuration(rest[0])
+		if err != nil {
+			return fmt.Errorf("%s: want an offset such as 5h or -90m", rest[0])
+		}
+		n.SetClock(offset)
+		l.repairs = append(l.repairs, func() { n.SetClock(0) })
+		return nil
+	})},
+	"mtu": {2, onNode(func(l *lab, n *netlab.Node, rest []string) error {
+		mtu, err := strconv.Atoi(rest[0])
+		if err != nil {
+			return fmt.Errorf("%s: want a number of bytes", rest[0])
+		}
+		n.SetMTU(mtu)
+		l.repairs = append(l.repairs, func() {
+			if !l.off[n.Name] {
+				n.SetMTU(1500)
+			}
+		})
+		return nil
+	})},
 	"lose": {2, onNode(func(l *lab, n *netlab.Node, rest []string) error {
 		percent, err := strconv.Atoi(rest[0])
 		if err != nil || percent < 0 || percent > 100 {
@@ -153,6 +196,33 @@ func onNode(do func(*lab, *netlab.Node, []string) error) func(*lab, io.Writer, [
 			return err
 		}
 		return l.status(out)
+	}
+}
+
+// oneOf returns a command whose arguments are a node and a key of faults.
+func oneOf(faults map[string]func(*netlab.Node)) func(*lab, io.Writer, []string) error {
+	return onNode(func(l *lab, n *netlab.Node, rest []string) error {
+		switch fault := faults[rest[0]]; {
+		case fault == nil:
+			return fmt.Errorf("%s: want one of %s", rest[0], strings.Join(slices.Sorted(maps.Keys(faults)), ", "))
+		case l.off[n.Name]:
+			return fmt.Errorf("node %s is off", n.Name)
+		default:
+			fault(n)
+			return nil
+		}
+	})
+}
+
+func (l *lab) heal() {
+	l.segment.Heal()
+	for _, n := range l.segment.Nodes {
+		n.MendDisk()
+	}
+	repairs := l.repairs
+	l.repairs = nil
+	for _, repair := range repairs {
+		repair()
 	}
 }
 

@@ -21,17 +21,26 @@ import (
 
 const usage = `usage: cluster [-dir DIR] COMMAND
 
-  up [-nodes 3] [-host DEVICE]  make the cluster and say how to use it; -host "" does not plug this machine in
-  status          nodes: address, socket, power
-  kill NODE       cut a node's power: all its processes are gone at once, and no packet tells its peers
-  boot NODE       switch it on again
-  stop NODE       kill -9 of its agent alone; boot starts the next one
-  cut A B         drop what A sends to B
-  isolate NODE    drop all that a node sends and gets
-  lose NODE N     drop N percent of its packets
-  slow NODE RATE  bound the rate of what is sent to it, such as 1mbit
-  heal            make everything pass again
-  down            remove all of it
+  up [-nodes 3] [-host DEVICE] [-disk SIZE]
+                      make the cluster and say how to use it; -host "" does not plug this machine in;
+                      -disk 4g gives each node a disk in memory, which the disk faults need
+  status              nodes: address, socket, power
+  kill NODE           cut a node's power: no packet tells its peers, and a -disk loses what was not flushed
+  boot NODE           switch it on again
+  stop NODE           kill -9 of its agent alone; boot starts the next one
+  pause NODE PROCESS  SIGSTOP to its agent, gateway, supervisor or session-store
+  clock NODE OFFSET   move the wall clock of its Holdfast processes, such as by -3h
+  disk NODE FAULT     hang or slow, until heal; fail (EIO) or read-only, until kill
+  flush NODE WHAT     routes, addresses, neighbors, sysctls or firewall
+  flap NODE           take its link down for 0.2 s
+  mtu NODE BYTES      set its link's MTU
+  cut A B             drop what A sends to B
+  isolate NODE        drop all that a node sends and gets
+  cut-containers NODE drop its containers' traffic to and from other nodes; heartbeats pass
+  lose NODE N         drop N percent of its packets
+  slow NODE RATE      bound the rate of what is sent to it, such as 1mbit
+  heal                make everything pass again, and undo pause, clock and mtu
+  down                remove all of it
 
 n1 sees this machine's files. Every other node has its own /home, /media, /mnt, /opt, /root, /srv, /tmp and working directory.
 /var/tmp is the same on all nodes, and can stand in for shared storage.
@@ -63,11 +72,12 @@ func run(p stateDir, args []string) error {
 		fl := flag.NewFlagSet(args[0], flag.ContinueOnError)
 		nodes := fl.Int("nodes", 3, "how many")
 		host := fl.String("host", "hfcluster", "device by which this machine is plugged in")
+		disk := fl.String("disk", "", "size of each node's own disk; default: use this machine's file system")
 		if err := fl.Parse(args[1:]); err != nil {
 			return err
 		}
 		if args[0] == "hold" {
-			netlab.Program("cluster", func(t netlab.TB) { hold(t, p, *nodes, *host) })
+			netlab.Program("cluster", func(t netlab.TB) { hold(t, p, *nodes, *host, *disk) })
 		}
 		return up(p, args[1:])
 	}

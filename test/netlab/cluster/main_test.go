@@ -48,7 +48,7 @@ func TestPlaygroundCluster(t *testing.T) {
 	}
 	expect(do(true, "status"), "no cluster runs")
 	t.Cleanup(func() { exec.Command(program, "-dir", dir, "down").Run() })
-	expect(do(false, "up", "-host", "hftest0"), "3 nodes are a cluster", "--socket", "kill n3", "examples/arcade")
+	expect(do(false, "up", "-host", "hftest0", "-disk", "1g"), "3 nodes are a cluster", "--socket", "kill n3", "examples/arcade")
 	expect(do(true, "up"), "it runs already")
 	status := do(false, "status")
 	expect(status, "n1   192.168.77.1", "n3   192.168.77.3")
@@ -70,10 +70,14 @@ func TestPlaygroundCluster(t *testing.T) {
 	}
 	expect(do(false, "stop", "n2"), "has no agent")
 	do(false, "boot", "n2")
-	for _, fault := range []string{"cut n1 n2", "isolate n3", "slow n2 1mbit", "lose n1 30", "heal"} {
+	for _, fault := range []string{
+		"cut n1 n2", "isolate n3", "slow n2 1mbit", "lose n1 30", "cut-containers n2", "flap n1", "flush n1 routes", "mtu n2 1400",
+		"disk n3 hang", "clock n1 -3h", "pause n2 gateway", "heal",
+	} {
 		do(false, strings.Fields(fault)...)
 	}
 	expect(do(true, "slow", "n2", "much"), "much")
+	expect(do(true, "disk", "n2", "melt"), "want one of fail, hang")
 	expect(do(true, "kill", "n9"), "no node n9")
 	do(false, "down")
 	waitGone(t, dir)
