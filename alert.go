@@ -35,6 +35,7 @@ type NodeHealth struct {
 	Expires     time.Time            `json:"expires,omitzero"`
 	HostsExpire map[string]time.Time `json:"hostsExpire,omitempty"`
 	Ingress     IngressStatus        `json:"ingress,omitzero"`
+	Images      ImageStatus          `json:"images,omitzero"`
 }
 
 // Webhook is a receiver of notifications.

@@ -172,6 +172,8 @@ const (
 	NodeSuspected     EventType = "node.suspected"
 	NodeLost          EventType = "node.lost"
 	NodeReturned      EventType = "node.returned"
+	NodeDegraded      EventType = "node.degraded"
+	NodeRecovered     EventType = "node.recovered"
 	NodeChanged       EventType = "node.changed"
 	NodeRoleChanged   EventType = "node.role-changed"
 	ImagesRemoved     EventType = "images.removed" // by garbage collection

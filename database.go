@@ -182,9 +182,13 @@ type Database struct {
 	// the primary may still accept from an earlier Sync. Both are sorted.
 	Sync   []string `json:"sync,omitempty"`
 	Voters []string `json:"voters,omitempty"`
-	// Protected means that every acknowledged commit is on a voter or before Floor, so that failover is automatic.
+	// Protected means that every acknowledged commit is on a voter or before Floor. See also CanFailOver.
 	Protected bool             `json:"protected,omitempty"`
 	Floor     DatabasePosition `json:"floor,omitzero"` // the log position of Primary when it was promoted
+	// Risk says in one line why a failover would not succeed now, although the database is Open and Protected.
+	Risk string `json:"risk,omitempty"`
+	// Remedies lead out of the state in which clients or commits wait, in the order in which to try them.
+	Remedies []DatabaseRemedy `json:"remedies,omitempty"`
 	// Alone is when the primary lost its last standby; zero while it has one.
 	Alone time.Time `json:"alone,omitzero"`
 	// FailedOver is when the latest failover began. A switchover does not count.
@@ -192,6 +196,15 @@ type Database struct {
 
 	Successor string `json:"successor,omitempty"` // target of the switchover in progress
 	Forced    string `json:"forced,omitempty"`    // member that an operator chose to promote although commits may be lost
+}
+
+// CanFailOver reports whether the loss of the primary would now lead to an automatic failover.
+func (d *Database) CanFailOver() bool { return d.Protected && d.Risk == "" }
+
+// DatabaseRemedy is a command for an operator.
+type DatabaseRemedy struct {
+	When    string `json:"when"` // such as "to continue without a standby"
+	Command string `json:"command"`
 }
 
 // DatabaseMember is one copy of a database.
@@ -249,6 +262,8 @@ type MemberStatus struct {
 	Warning  string           `json:"warning,omitempty"` // one line: a problem that does not stop the member
 	Position DatabasePosition `json:"position,omitzero"` // Offset is set only while sealed
 	Port     uint16           `json:"port,omitempty"`    // on which the server listens
+	// Risk says in one line why a standby, although it is streaming, could not take part in a failover.
+	Risk string `json:"risk,omitempty"`
 	// The remaining fields are reported by the primary. Lag is the log that each connected standby has yet to replay, in bytes, by node.
 	SystemID string           `json:"systemId,omitempty"`
 	Version  string           `json:"version,omitempty"`

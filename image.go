@@ -89,3 +89,9 @@ type WatchRule struct {
 	InitialSync bool     `json:"initialSync,omitempty"`
 	Exec        *Hook    `json:"exec,omitempty"` // for sync+exec
 }
+
+// ImageStatus is what a node reports about the images that services need. An image's ID is the start of its digest.
+type ImageStatus struct {
+	Stored []string          `json:"stored,omitempty"` // IDs, sorted
+	Errors map[string]string `json:"errors,omitempty"` // why the last attempt to copy an image failed, by ID
+}

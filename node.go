@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Node is a machine that runs an agent. Only the node itself writes this record. NodeStatus is the
+// Node is a machine that runs an agent. It writes this record, except for a worker's fixed settings. NodeStatus is the
 // cluster's view of it.
 type Node struct {
 	ID             string            `json:"id"`
@@ -75,6 +75,13 @@ const (
 	RoleWorker Role = "worker" // reads and writes the state through a member
 )
 
+// Degradation is a fault that a running node has found in itself. The zero value means none.
+type Degradation struct {
+	Reason string `json:"reason,omitempty"` // one line, such as "the disk of /var/lib/holdfast does not respond"
+	// Severe means that the node's running replicas are affected too, not only new ones.
+	Severe bool `json:"severe,omitempty"`
+}
+
 // NodeStatus is the cluster's view of a node. The control loop writes its liveness and the API
 // writes the rest; the node never writes it. A node without a NodeStatus is alive and schedulable.
 type NodeStatus struct {
@@ -89,6 +96,13 @@ type NodeStatus struct {
 	Labels        map[string]string `json:"labels,omitempty"`       // set by operators; they override the node's own labels
 	Role          Role              `json:"role,omitempty"`
 	Pinned        bool              `json:"pinned,omitempty"` // an operator chose Role, so the cluster does not change it
+
+	// Degraded is the node's last report on itself, as recorded by a member. A degraded node gets no new replicas.
+	Degraded Degradation `json:"degraded,omitzero"`
+	// Evicted makes the members ignore the heartbeats of a severely degraded node. It loses its lease and is declared dead, so its
+	// work fails over as after a power cut.
+	Evicted bool      `json:"evicted,omitempty"`
+	EvictAt time.Time `json:"evictAt,omitzero"` // when Evicted will be set, by the leader's clock
 
 	// Epoch increases each time the node's lease restarts. Witnesses are the members that grant the
 	// lease. Former holds the witnesses of earlier epochs that the node may still be in, until its
@@ -113,6 +127,9 @@ type Suspicion struct {
 
 // Dead reports whether the node has been declared dead.
 func (s *NodeStatus) Dead() bool { return s.Liveness == Dead }
+
+// IsDegraded reports whether the node has found a fault in itself.
+func (s *NodeStatus) IsDegraded() bool { return s.Degraded.Reason != "" }
 
 // Withdrawn reports whether the node is drained or about to be, so that clients should use other gateways.
 func (s *NodeStatus) Withdrawn() bool { return s.Drained || !s.DrainAt.IsZero() }

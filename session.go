@@ -168,9 +168,10 @@ func (s *Keyspace) ForGuest(service string) *Keyspace {
 	return &guest
 }
 
-// SessionLevel numbers the session store's command set. Level 1 added what job queues need. A
-// keyspace accepts those commands once all nodes that replicate it have that level.
-const SessionLevel = 1
+// SessionLevel numbers the session store's command set. Level 1 added what job queues need, and
+// level 2 the command that records a clock jump. A keyspace uses the commands of a level once all
+// nodes that replicate it have that level.
+const SessionLevel = 2
 
 // SessionPort is the session store's port on each node, at the address where replicas reach their
 // node. OwnedPort is the port of the gateway's session ownership API for replicas.

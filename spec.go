@@ -44,6 +44,10 @@ type Spec struct {
 	Process    Process  `json:"process"`
 	Security   Security `json:"security"`
 
+	// Architectures are those for which all of ImageRefs exist, as GOARCH; empty if unknown. They are
+	// set at deploy and excluded from a release's digest.
+	Architectures []string `json:"architectures,omitempty"`
+
 	Resources Resources `json:"resources"`
 	Mounts    []Mount   `json:"mounts,omitempty"`
 	// ImageVolumes are the image's VOLUME paths. They derive from Image and are excluded from a

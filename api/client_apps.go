@@ -46,9 +46,17 @@ func (c *Client) WatchRollout(ctx context.Context, app string, r RolloutRequest)
 			yield(RolloutStatus{}, fmt.Errorf("encode request: %w", err))
 		}
 	}
-	q := values("after", strconv.FormatInt(r.After, 10), "before", string(before), "started", flag(r.Started), "healthy", flag(r.Healthy))
-	return stream[RolloutStatus](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "rollout"), query: q})
+	q := values("after", strconv.FormatInt(r.After, 10), "started", flag(r.Started), "healthy", flag(r.Healthy))
+	k := call{method: http.MethodPost, path: apiPath("apps", app, "rollout"), query: q, json: r.Before}
+	if len(before) <= maxBaselineInQuery { // older agents have only this form
+		k.method, k.json = http.MethodGet, nil
+		q.Set("before", string(before))
+	}
+	return stream[RolloutStatus](ctx, c, k)
 }
+
+// maxBaselineInQuery is in bytes of JSON. Escaping at most triples them, and a node accepts 64 KiB of headers.
+const maxBaselineInQuery = 20 << 10
 
 // DeployOptions modify a deployment.
 type DeployOptions struct {

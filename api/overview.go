@@ -35,6 +35,7 @@ type NodeSummary struct {
 	Leader   bool              `json:"leader,omitempty"`
 	Liveness holdfast.Liveness `json:"liveness,omitempty"`
 	Drained  bool              `json:"drained,omitempty"`
+	Degraded string            `json:"degraded,omitempty" doc:"Why the node is degraded"`
 	CPUs     float64           `json:"cpus,omitempty"`
 	MemBytes int64             `json:"memBytes,omitempty"`
 }
@@ -83,8 +84,8 @@ type DatabaseSummary struct {
 	Engine    holdfast.DatabaseEngine `json:"engine"`
 	Version   string                  `json:"version,omitempty"`
 	Writable  bool                    `json:"writable"`
-	Protected bool                    `json:"protected" doc:"Each commit is on two nodes"`
-	Reason    string                  `json:"reason,omitempty" doc:"Why it is not writable"`
+	Protected bool                    `json:"protected" doc:"Each commit is on two nodes, and a failover would succeed now"`
+	Reason    string                  `json:"reason,omitempty" doc:"Why it is not writable, or why a failover would not succeed"`
 	Members   []MemberSummary         `json:"members"`
 	Backup    *holdfast.BackupStatus  `json:"backup,omitempty" doc:"Omitted if it has no backup schedule"`
 }

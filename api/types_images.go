@@ -19,7 +19,9 @@ type Image struct {
 	Health  holdfast.Health `json:"health,omitzero" doc:"The image's HEALTHCHECK, used by services that define none"`
 	Volumes []string        `json:"volumes,omitempty" doc:"The image's VOLUME paths"`
 	Env     []string        `json:"-"` // the image's environment; set only on the node
-	Others  []string        `json:"others,omitempty" doc:"After an import: the names of the other images in the archive"`
+	// Architectures is set only on the node. It lists those for which nodes can get the image, as GOARCH.
+	Architectures []string `json:"-"`
+	Others        []string `json:"others,omitempty" doc:"After an import: the names of the other images in the archive"`
 }
 
 // Pinned returns the reference that names exactly this image: "name@sha256:…".

@@ -26,9 +26,14 @@ const (
 	DefaultLife = 30 * 24 * time.Hour
 	// UserLife is the default lifetime of a user certificate.
 	UserLife = 90 * 24 * time.Hour
-	// backdate is subtracted from NotBefore to tolerate slow clocks.
-	backdate = 10 * time.Minute
 )
+
+// backdate returns what is subtracted from NotBefore, so that a certificate works on a clock that is
+// behind its signer's. It is a day for the CA and for nodes. It stays small next to life, because
+// renewal depends on the whole period.
+func backdate(life time.Duration) time.Duration {
+	return min(max(life/30, 10*time.Minute), 24*time.Hour)
+}
 
 // Authority is the cluster's certificate authority. Members hold it.
 type Authority struct {
@@ -47,7 +52,7 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: pkix.Name{CommonName: "holdfast cluster " + cluster}, IsCA: true, BasicConstraintsValid: true,
-		MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-backdate), NotAfter: now.Add(authorityLife),
+		MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-backdate(authorityLife)), NotAfter: now.Add(authorityLife),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
@@ -171,7 +176,7 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: pkix.Name{CommonName: g.Identity.ID, Organization: []string{"holdfast"}},
 		URIs: []*url.URL{g.Identity.uri()}, KeyUsage: x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: g.Now.Add(-backdate), NotAfter: g.Now.Add(g.Life),
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: g.Now.Add(-backdate(g.Life)), NotAfter: g.Now.Add(g.Life),
 	}
 	if g.Identity.Kind == NodeKind {
 		template.DNSNames = []string{nodeName(g.Identity.ID), AnyNodeName}

@@ -151,28 +151,70 @@ func (c *Context) Address(node string) string { return cmp.Or(c.Endpoints[node],
 // a *RefusedError.
 func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if addr != "" {
-		return c.dial(ctx, c.nodeAt(addr), addr)
+		return c.dialFirst(ctx, []target{{node: c.nodeAt(addr), addr: addr}})
 	}
-	var failed error
 	nodes := slices.Sorted(maps.Keys(c.Nodes))
 	first := int(c.first.Load()) % max(len(nodes), 1)
-	nodes = slices.Concat(nodes[first:], nodes[:first])
-	for _, node := range nodes { // endpoints come first: a client that needs them may reach no advertised address
-		if c.Endpoints[node] == "" {
-			continue
+	var endpoints, advertised []target
+	for _, node := range slices.Concat(nodes[first:], nodes[:first]) {
+		if c.Endpoints[node] != "" {
+			endpoints = append(endpoints, target{node: node, addr: c.Endpoints[node], endpoint: true})
 		}
-		conn, err := c.dial(ctx, node, c.Endpoints[node])
-		if err == nil || ctx.Err() != nil {
-			return conn, err
-		}
-		failed = cmp.Or(failed, err)
+		advertised = append(advertised, target{node: node, addr: c.Nodes[node]})
 	}
-	for _, node := range nodes {
-		conn, err := c.dial(ctx, node, c.Nodes[node])
-		if err == nil || ctx.Err() != nil || !errors.Is(err, holdfast.ErrUnavailable) {
-			return conn, err
+	return c.dialFirst(ctx, append(endpoints, advertised...)) // a client that needs endpoints may reach no advertised address
+}
+
+// target is an address of a node.
+type target struct {
+	node, addr string // node is "" if unknown
+	endpoint   bool   // it may lead to another machine by now
+}
+
+// dialFirst returns the first connection that succeeds. It tries the next target when an attempt has failed or has taken dialTimeout.
+// Slow attempts continue, because the client cannot tell a dead node from a slow network.
+func (c *Context) dialFirst(ctx context.Context, targets []target) (net.Conn, error) {
+	type outcome struct {
+		target
+		conn net.Conn
+		err  error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	outcomes, done := make(chan outcome), make(chan struct{})
+	defer close(done)
+	try := func(t target) {
+		config := c.credentials.anyNode(t.addr)
+		if t.node != "" {
+			config = c.credentials.client(nodeName(t.node), webProtocol)
 		}
-		failed = cmp.Or(failed, err)
+		conn, err := dial(ctx, remoteDialTimeout, t.addr, config)
+		select {
+		case outcomes <- outcome{t, conn, err}:
+		case <-done:
+			if conn != nil {
+				conn.Close()
+			}
+		}
+	}
+	var failed error
+	for next, left := 0, len(targets); left > 0; {
+		if next < len(targets) {
+			go try(targets[next])
+			next++
+		}
+		select {
+		case <-time.After(dialTimeout):
+		case o := <-outcomes:
+			if o.err == nil {
+				c.first.Store(int64(max(slices.Index(slices.Sorted(maps.Keys(c.Nodes)), o.node), 0))) // so that a dead node delays only one connection
+				return &userConn{Conn: o.conn, user: c.User}, nil
+			}
+			if ctx.Err() != nil || !o.endpoint && !errors.Is(o.err, holdfast.ErrUnavailable) {
+				return nil, o.err
+			}
+			failed, left = cmp.Or(failed, o.err), left-1
+		}
 	}
 	return nil, failed
 }
@@ -197,19 +239,6 @@ func (c *Context) nodeAt(addr string) string {
 		}
 	}
 	return ""
-}
-
-func (c *Context) dial(ctx context.Context, node, addr string) (conn net.Conn, err error) {
-	if node == "" {
-		conn, err = DialAddress(ctx, c.credentials, addr)
-	} else {
-		conn, err = dial(ctx, addr, c.credentials.client(nodeName(node), webProtocol))
-	}
-	if err != nil {
-		return nil, err
-	}
-	c.first.Store(int64(max(slices.Index(slices.Sorted(maps.Keys(c.Nodes)), node), 0))) // so that a dead node delays only one connection
-	return &userConn{Conn: conn, user: c.User}, nil
 }
 
 // RefusedError means that the cluster rejected a user's certificate. It matches ErrForbidden.

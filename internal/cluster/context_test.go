@@ -121,6 +121,51 @@ func TestUsersReachNodesAndNothingElse(t *testing.T) {
 	}
 }
 
+// relay returns an address that leads to addr once open is closed.
+func relay(t *testing.T, addr string, open <-chan struct{}) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			from, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer from.Close()
+				select {
+				case <-open:
+				case <-t.Context().Done():
+					return
+				}
+				if to, err := net.Dial("tcp", addr); err == nil {
+					defer to.Close()
+					go io.Copy(from, to)
+					io.Copy(to, from)
+				}
+			}()
+		}
+	}()
+	return l.Addr().String()
+}
+
+// A user's handshake may take longer than one between nodes, also while another node never responds.
+func TestUserConnectsOverASlowNetwork(t *testing.T) {
+	t.Parallel()
+	c := found(t, "c1")
+	pass, open := c.user(t, "ada"), make(chan struct{})
+	pass.Nodes = map[string]string{"first": relay(t, c.addr, open), "silent": relay(t, c.addr, nil)}
+	time.AfterFunc(3500*time.Millisecond, func() { close(open) })
+	conn, err := pass.Dial(t.Context(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close()
+}
+
 func TestAdmitted(t *testing.T) {
 	ada := cluster.Identity{Kind: cluster.UserKind, ID: "ada", KeyDigest: "k1"}
 	for _, tt := range []struct {

@@ -23,7 +23,10 @@ type Dialer struct {
 }
 
 const (
-	dialTimeout = 3 * time.Second
+	// dialTimeout limits the TCP and TLS handshakes between nodes, and remoteDialTimeout those of users and of nodes that join,
+	// which may be far away.
+	dialTimeout       = 3 * time.Second
+	remoteDialTimeout = handshakeTimeout
 	// peerTimeout is how long a peer's kernel may be unresponsive before the connection is closed.
 	// A machine that loses power sends no FIN or RST.
 	peerTimeout = 3 * time.Second
@@ -36,7 +39,7 @@ func (d *Dialer) Dial(ctx context.Context, node, stream string) (net.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	return dial(ctx, addr, d.Credentials.client(nodeName(node), streamPrefix+stream))
+	return dial(ctx, dialTimeout, addr, d.Credentials.client(nodeName(node), streamPrefix+stream))
 }
 
 // DialWeb opens a connection for HTTP requests to a node.
@@ -45,7 +48,7 @@ func (d *Dialer) DialWeb(ctx context.Context, node string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return dial(ctx, addr, d.Credentials.client(nodeName(node), webProtocol))
+	return dial(ctx, dialTimeout, addr, d.Credentials.client(nodeName(node), webProtocol))
 }
 
 // Transport returns an HTTP transport that treats the URL's host as a node ID.
@@ -65,7 +68,7 @@ func (d *Dialer) Transport() *http.Transport {
 // DialAddress opens a connection for HTTP requests to any cluster node at addr. It is for callers
 // that do not know the node's ID.
 func DialAddress(ctx context.Context, c *Credentials, addr string) (net.Conn, error) {
-	return dial(ctx, addr, c.anyNode(addr))
+	return dial(ctx, dialTimeout, addr, c.anyNode(addr))
 }
 
 // anyNode returns the configuration for HTTP requests to whichever node is at addr.
@@ -93,8 +96,8 @@ func (c *Credentials) client(name, protocol string) *tls.Config {
 	}
 }
 
-func dial(ctx context.Context, addr string, config *tls.Config) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+func dial(ctx context.Context, timeout time.Duration, addr string, config *tls.Config) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	raw, err := connect(ctx, addr)
 	if err != nil {
@@ -133,7 +136,7 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	outcomes := make(chan outcome)
 	try := func() {
-		conn, err := Plain.DialContext(ctx, "tcp", addr)
+		conn, err := (&net.Dialer{KeepAliveConfig: Plain.KeepAliveConfig}).DialContext(ctx, "tcp", addr) // only ctx limits it
 		select {
 		case outcomes <- outcome{conn, err}:
 		case <-ctx.Done(): // another attempt won
@@ -156,7 +159,7 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// Plain is the TCP dialer that Dialer uses. Its keepalives detect the dead peer of an idle connection.
+// Plain is a TCP dialer with the timeout and socket options of Dialer. Its keepalives detect the dead peer of an idle connection.
 var Plain = &net.Dialer{
 	Timeout:         dialTimeout,
 	KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: peerTimeout / 3, Interval: peerTimeout / 3, Count: 2},

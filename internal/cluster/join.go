@@ -149,7 +149,7 @@ func anonymousClient(addr string, config *tls.Config) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return dial(ctx, addr, config)
+			return dial(ctx, remoteDialTimeout, addr, config)
 		},
 	}}
 }

@@ -124,6 +124,11 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 			st.Drained = false
 		}
 		tx.Put(&st)
+		if n, ok := snap.Nodes.Get(req.ID); ok { // a worker could not change these itself
+			again := *n
+			again.Name, again.Arch = req.Name, ""
+			tx.Put(&again)
+		}
 	}
 	tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Node: nodeOf(id), Message: fmt.Sprintf("%s %s joined with a token created by %s", req.Kind, req.Name, record.By)})
 	return nil

@@ -50,6 +50,7 @@ type Config struct {
 	WorkerView func(kv store.KV, node string, snapshot func() *store.Snapshot) store.NodeView
 	// Enrolled is called by Open as soon as the node has its credentials.
 	Enrolled func() error
+	Now      func() time.Time // of events; default time.Now
 	Log      *slog.Logger
 }
 

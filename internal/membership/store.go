@@ -82,9 +82,13 @@ func (ms *Membership) openState(ctx context.Context) error {
 	// The last statuses are written after ctx is done, and need a store that is still current.
 	follow, stop := context.WithCancel(context.WithoutCancel(ctx))
 	ms.stopFollow = stop
+	now := ms.cfg.Now
+	if now == nil {
+		now = time.Now
+	}
 	var state *store.Store
 	err := ms.retry(ctx, "read the state", func() (err error) {
-		state, err = store.Open(follow, ms.kv, store.WithLog(ms.cfg.Log))
+		state, err = store.Open(follow, ms.kv, store.WithLog(ms.cfg.Log), store.WithNow(now))
 		return err
 	})
 	if err != nil {

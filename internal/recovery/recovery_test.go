@@ -88,6 +88,21 @@ func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
 	}
 }
 
+func TestRestoringACopyTwiceRepeatsNoEpoch(t *testing.T) {
+	m, before := Manifest{Kind: backupKind}, store.NewSnapshot(1, append(fourNodes(), &holdfast.Database{App: "shop", Volume: "data", Epoch: 7})...)
+	epochs := func(at time.Time) []uint64 {
+		after, err := before.Try(at, func(tx *store.Tx) error { m.rewrite(before, tx, cluster.Identity{ID: "a"}, "a"); return nil })
+		check(t, err)
+		return []uint64{after.NodeStatus("a").Epoch, after.NodeStatus("w").Epoch, after.DatabaseOf("shop", "").Epoch}
+	}
+	first, second := epochs(time.Now()), epochs(time.Now().Add(time.Minute))
+	for i := range first {
+		if second[i] < first[i]+1000 {
+			t.Errorf("the epochs are %v, and then %v", first, second)
+		}
+	}
+}
+
 // A new member is a session host before it has copied the sessions.
 func TestRecoveryWarnsOfSessionsThatTheSurvivorLacks(t *testing.T) {
 	m := Manifest{Kind: recoveryKind}
@@ -233,6 +248,14 @@ func TestInterruptedRestore(t *testing.T) {
 	}
 	if creds, err := cluster.ReadCredentials(target.ClusterDir); err != nil || creds.Fingerprint() != authority.Fingerprint() {
 		t.Errorf("the node has no certificate of the restored authority: %v", err)
+	}
+
+	again := newTarget(t, "again")
+	_, err = StageBackup(t.Context(), again.DataDir, bytes.NewReader(backup), accept)
+	check(t, err)
+	check(t, again.Apply(t.Context()))
+	if _, second := openMember(t, again); second.Snapshot().Revision <= snap.Revision {
+		t.Errorf("a second restore is at revision %d, after %d", second.Snapshot().Revision, snap.Revision)
 	}
 }
 

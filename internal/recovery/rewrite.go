@@ -12,9 +12,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// epochBump raises a lease's epoch above any that the lost members may have started after this copy
-// of the state.
-const epochBump = 1 << 20
+// epochAfter returns an epoch above any that was started after a copy of the state that has epoch. That includes those after
+// an earlier restore of the same copy, which only the clock can tell from this one.
+func epochAfter(epoch uint64, now time.Time) uint64 {
+	return max(epoch+1<<20, uint64(max(now.UnixMilli(), 0)))
+}
 
 const nodePrefix = "node/" // key prefix of node principals
 
@@ -90,7 +92,7 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	for key, a := range snap.Principals.All(nodePrefix) {
 		id := strings.TrimPrefix(key, nodePrefix)
 		st := *snap.NodeStatus(id)
-		st.Epoch, st.Witnesses, st.FormerWitnesses = st.Epoch+epochBump, []string{self}, nil // the former witnesses can never vote again
+		st.Epoch, st.Witnesses, st.FormerWitnesses = epochAfter(st.Epoch, tx.Now()), []string{self}, nil // the former witnesses can never vote again
 		if slices.Contains(removed, id) {
 			gone := *a
 			gone.Removed, gone.By = tx.Now(), command
@@ -106,10 +108,10 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	own := snap.NodeStatus(self)
 	tx.Put(&holdfast.NodeStatus{
 		Node: self, Role: holdfast.RoleMember, Liveness: holdfast.Alive, Since: tx.Now(), Labels: own.Labels,
-		Epoch: own.Epoch + epochBump, Witnesses: []string{self},
+		Epoch: epochAfter(own.Epoch, tx.Now()), Witnesses: []string{self},
 	})
 	for _, db := range snap.Databases.All("") {
-		tx.Put(new(failover.Reset(*db, epochBump, tx.Now())))
+		tx.Put(new(failover.Reset(*db, epochAfter(db.Epoch, tx.Now()), tx.Now())))
 	}
 	for _, w := range snap.LivenessReports.All("") {
 		tx.Delete(w)

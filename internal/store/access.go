@@ -1,32 +1,37 @@
 package store
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast"
 )
 
-// NodeView is a KV that restricts what a worker may read and write. A worker reads everything that
-// is not secret, and the secrets of the apps that have a replica on it. It writes only its own
-// records.
+// NodeView is a KV that restricts what a worker may read and write. A worker reads what is not secret, and the secrets of its own
+// replicas. It writes only reports about itself. See the threat model in docs/concepts/security.md.
 type NodeView struct {
 	KV
 	Node     string
 	Snapshot func() *Snapshot
 	// SharedFile reports whether all nodes may read the named file. Gateway reports whether a
-	// node's gateway may write key.
+	// member's gateway may write key.
 	SharedFile func(name string) bool
 	Gateway    func(key string) bool
 	// Redact returns value without any app secrets that it contains.
 	Redact func(key string, value []byte) []byte
 	// Backup reports whether the node may record that it holds a volume snapshot.
 	Backup func(*Snapshot, *holdfast.Backup) bool
-	// Refused is called with the reason for each refused commit.
+	// Refused is called with the reason for each refused write.
 	Refused func(error)
+}
+
+// publicTables are the tables that a worker reads in full. A table that is neither here nor in NodeView.show is hidden.
+var publicTables = []string{
+	serviceKind, replicaKind, statusKind, drainKind, occupancyKind, nodeKind, nodeStatusKind, livenessKind, sealedKind, principalKind, ingressKind,
+	rotationKind, keyspaceKind, incarnationsKind, ownerKind, bindingKind, backupKind, moveKind, healthKind, leaderKind, markKind,
 }
 
 // Range implements KV.
@@ -37,9 +42,12 @@ func (v NodeView) Range(ctx context.Context, prefix string) ([]Entry, int64, err
 	return v.show(entries, mine), revision, err
 }
 
-// Watch implements KV. Entries that become visible through a replica assignment arrive in the same
-// batch as the assignment.
+// Watch implements KV. Entries that become visible through a replica assignment arrive in the same batch as the assignment. prefix
+// must cover the whole state, so that the watch also sees assignments end.
 func (v NodeView) Watch(ctx context.Context, prefix string, from int64) (<-chan Batch, error) {
+	if !strings.HasPrefix(root, prefix) {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "watch %s: a worker must watch the whole state", prefix)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	batches, err := v.KV.Watch(ctx, prefix, from)
 	var there []Entry
@@ -57,13 +65,12 @@ func (v NodeView) Watch(ctx context.Context, prefix string, from int64) (<-chan 
 		defer close(out)
 		defer cancel()
 		for b := range batches {
-			apps := mine.follow(v.Node, b.Changes)
-			changes, err := v.reveal(ctx, apps)
+			revealed, err := v.reveal(ctx, mine.follow(v.Node, b.Changes))
 			if err != nil {
 				return // the watcher falls back to Range
 			}
 			select {
-			case out <- Batch{Revision: b.Revision, Changes: append(v.show(b.Changes, mine), changes...)}:
+			case out <- Batch{Revision: b.Revision, Changes: append(v.show(b.Changes, mine), revealed...)}:
 			case <-ctx.Done():
 				return
 			}
@@ -72,160 +79,142 @@ func (v NodeView) Watch(ctx context.Context, prefix string, from int64) (<-chan 
 	return out, nil
 }
 
-// assigned maps the IDs of a node's replicas to their apps. It is built from the entries sent to
-// the node, because a snapshot may be at another revision. A node must never see its replica
-// without the full release.
-type assigned map[string]string
+// assigned holds a node's replicas by ID. It is built from the entries sent to the node, because a snapshot may be at another
+// revision. A node must never see its replica without the full release.
+type assigned map[string]*holdfast.Replica
 
-// follow applies changes and returns the apps of the changed replicas that are assigned to node.
-func (a assigned) follow(node string, changes []Entry) (apps []string) {
+// follow applies changes, and returns the changed replicas that are assigned to node.
+func (a assigned) follow(node string, changes []Entry) (changed []*holdfast.Replica) {
 	for _, c := range changes {
 		id, ok := strings.CutPrefix(c.Key, root+replicaKind+"/")
 		if !ok {
 			continue
 		}
-		var r holdfast.Replica
-		if c.Value == nil || json.Unmarshal(c.Value, &r) != nil || r.Node != node {
+		r := new(holdfast.Replica)
+		if c.Value == nil || json.Unmarshal(c.Value, r) != nil || r.Node != node {
 			delete(a, id)
 			continue
 		}
-		a[id] = r.App
-		if !slices.Contains(apps, r.App) {
-			apps = append(apps, r.App)
-		}
+		a[id], changed = r, append(changed, r)
 	}
-	return apps
+	return changed
 }
 
-func (a assigned) has(app string) bool {
-	for _, of := range a {
-		if of == app {
+func (a assigned) any(match func(*holdfast.Replica) bool) bool {
+	for _, r := range a {
+		if match(r) {
 			return true
 		}
 	}
 	return false
 }
 
-// show filters and redacts entries for a node that runs the replicas in mine.
+func releaseEntry(r *holdfast.Replica) string {
+	return root + releaseKind + "/" + ReleaseKey(r.App, r.Service, r.Release)
+}
+
+// mountedFile identifies the content of a secret or config.
+type mountedFile struct{ app, name, digest string }
+
+// show filters and redacts entries for a node that runs the replicas in mine. It keeps an app's file only if entries also has a release
+// of those replicas that mounts it.
 func (v NodeView) show(entries []Entry, mine assigned) []Entry {
+	runs, mounted := map[string]bool{}, map[mountedFile]bool{}
+	if slices.ContainsFunc(entries, func(e Entry) bool { return TableOf(e.Key) == releaseKind }) {
+		for _, r := range mine {
+			runs[releaseEntry(r)] = true
+		}
+	}
+	for _, e := range entries {
+		if runs[e.Key] {
+			release := decoded[holdfast.Release](e)
+			for _, m := range release.Spec.Files {
+				mounted[mountedFile{release.App, m.Name, m.Digest}] = true
+			}
+		}
+	}
 	var out []Entry
 	for _, e := range entries {
-		app, _, _ := strings.Cut(strings.TrimPrefix(e.Key, root+TableOf(e.Key)+"/"), "/")
-		switch TableOf(e.Key) {
+		table, key, _ := strings.Cut(strings.TrimPrefix(e.Key, root), "/")
+		app, _, _ := strings.Cut(key, "/")
+		ofApp := func(r *holdfast.Replica) bool { return r.App == app }
+		whole := true
+		switch table {
 		case fileKind:
-			if !v.SharedFile(FileName(e.Key)) && !mine.has(app) {
+			name := FileName(e.Key)
+			if !v.SharedFile(name) && (!mine.any(ofApp) || e.Value != nil && !mounted[mountedFile{app, name, decoded[holdfast.File](e).Digest}]) {
 				continue
 			}
-		case appKind, releaseKind, databaseKind, allocationKind:
-			if e.Value != nil && !mine.has(app) {
-				e.Value = v.Redact(e.Key, e.Value)
+		case releaseKind:
+			whole = runs[e.Key]
+		case databaseKind:
+			service := decoded[holdfast.Database](e).Service
+			whole = mine.any(func(r *holdfast.Replica) bool { return ofApp(r) && r.Service == service })
+		case appKind, allocationKind:
+			whole = mine.any(ofApp)
+		default:
+			if !slices.Contains(publicTables, table) {
+				continue
 			}
-		case eventKind, tokenKind, auditKind, webhookKind, secretKind:
-			continue
+		}
+		if e.Value != nil && !whole {
+			e.Value = v.Redact(e.Key, e.Value)
 		}
 		out = append(out, e)
 	}
 	return out
 }
 
-// reveal returns the entries that only nodes with replicas of apps may read in full.
-func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err error) {
-	for _, app := range apps {
-		for _, kind := range []string{appKind, releaseKind, fileKind, databaseKind, allocationKind} {
-			key := root + kind + "/" + app
-			entries, _, err := v.KV.Range(ctx, key)
+// decoded returns the record in e, or the zero value if there is none.
+func decoded[T any](e Entry) (record T) {
+	if json.Unmarshal(e.Value, &record) != nil {
+		return *new(T)
+	}
+	return record
+}
+
+// reveal returns the current entries that a node needs to run replicas. It fails if the node no longer has a replica of one of their
+// releases, because a watch that lags or starts in the past must not show later secrets.
+func (v NodeView) reveal(ctx context.Context, replicas []*holdfast.Replica) ([]Entry, error) {
+	byRelease, keys := assigned{}, map[string]bool{}
+	var entries []Entry
+	for _, r := range replicas {
+		byRelease[releaseEntry(r)] = r
+		for _, key := range []string{
+			releaseEntry(r), root + appKind + "/" + r.App, root + fileKind + "/" + r.App, root + databaseKind + "/" + r.App, root + allocationKind + "/" + r.App,
+		} {
+			if keys[key] {
+				continue
+			}
+			keys[key] = true
+			found, _, err := v.KV.Range(ctx, key)
 			if err != nil {
 				return nil, err
 			}
-			for _, e := range entries {
-				if e.Key == key || strings.HasPrefix(e.Key, key+"/") { // skip apps whose name merely has this prefix
-					out = append(out, e)
-				}
-			}
+			entries = append(entries, slices.DeleteFunc(found, func(e Entry) bool { // apps whose name merely has this prefix
+				return e.Key != key && !strings.HasPrefix(e.Key, key+"/")
+			})...)
 		}
 	}
-	return out, nil
-}
-
-// Commit implements KV. It refuses writes to records that the node does not own.
-func (v NodeView) Commit(ctx context.Context, conditions []Condition, ops []Op) (int64, error) {
-	for _, op := range ops {
-		if !v.mayWrite(op) {
-			err := holdfast.Errorf(holdfast.ErrInvalid, "node %s must not write %s: it is a worker; run the command on a member", v.Node, strings.TrimPrefix(op.Key, root))
-			v.Refused(err)
-			return 0, err
+	for _, r := range byRelease { // after the secrets were read
+		now, err := v.current(ctx, root+replicaKind+"/"+r.ID)
+		if err != nil {
+			return nil, err
+		}
+		if decoded[holdfast.Replica](now).Node != v.Node {
+			return nil, errors.New("the replica is gone")
 		}
 	}
-	return v.KV.Commit(ctx, conditions, ops)
+	return slices.DeleteFunc(v.show(entries, byRelease), func(e Entry) bool { // redacted, though the node may have them in full
+		return TableOf(e.Key) == databaseKind && decoded[holdfast.Database](e).Password == ""
+	}), nil
 }
 
-func (v NodeView) mayWrite(op Op) bool {
-	record, ok := op.Record()
-	if !ok {
-		return false
+// current reads a key from the engine. The entry's revision is 0 if the key does not exist.
+func (v NodeView) current(ctx context.Context, key string) (Entry, error) {
+	entries, _, err := v.KV.Range(ctx, key)
+	if len(entries) == 0 || entries[0].Key != key {
+		return Entry{Key: key}, err
 	}
-	table, key, _ := strings.Cut(strings.TrimPrefix(op.Key, root), "/")
-	switch table {
-	case nodeKind, healthKind:
-		return key == v.Node && record != nil
-	case statusKind:
-		st, put := record.(*holdfast.Status)
-		return v.own(key) && (!put || st.Node == v.Node)
-	case drainKind, occupancyKind:
-		return op.ReportOf(v.Node)
-	case backupKind:
-		_, node, _ := strings.Cut(key, "/")
-		b, put := record.(*holdfast.Backup)
-		return node == v.Node && (!put || b.Node == node && v.Backup(v.Snapshot(), b))
-	case eventKind:
-		e, put := record.(*holdfast.Event)
-		_, there := v.Snapshot().Events.Get(key)
-		return put && !there && (e.Node == v.Node || v.own(e.Replica))
-	case incarnationsKind: // a demoted member may lead a group until it has handed it over
-		group, there := v.Snapshot().Incarnations.Get(key)
-		return op.Value != nil && there && group.ByNode[v.Node] != 0
-	case bindingKind: // the node may delete or report on the binding of its own volume
-		h, there := v.Snapshot().VolumeBindings.Get(key)
-		next, put := record.(*holdfast.VolumeBinding)
-		return there && h.Node == v.Node && (record == nil || put && isReportOn(*h, *next))
-	case moveKind: // the receiving node may report
-		m, there := v.Snapshot().Moves.Get(key)
-		next, put := record.(*holdfast.Move)
-		return there && put && m.Active() && m.To == v.Node && isMoveReport(*m, *next)
-	case auditKind:
-		e, put := record.(*holdfast.AuditEntry)
-		_, there := v.Snapshot().Audit.Get(key)
-		return put && !there && e.Node == v.Node
-	}
-	return v.Gateway(op.Key)
-}
-
-// own reports whether a replica or hook belongs to the node: it is assigned to the node, or it is
-// gone and the node's status for it remains.
-func (v NodeView) own(id string) bool {
-	snap := v.Snapshot()
-	owner, _, _ := strings.Cut(id, ".")
-	if r, ok := snap.Replicas.Get(owner); ok {
-		return r.Node == v.Node
-	}
-	st, ok := snap.Statuses.Get(id)
-	return ok && st.Node == v.Node
-}
-
-// isReportOn reports whether next differs from h only in what the volume's node observes.
-func isReportOn(h, next holdfast.VolumeBinding) bool {
-	if !next.Since.Equal(h.Since) {
-		return false
-	}
-	h.ID, h.Missing, h.Since = next.ID, next.Missing, next.Since
-	h.Device, h.DeviceID = next.Device, next.DeviceID
-	return h == next
-}
-
-// isMoveReport reports whether next differs from m only in its report.
-func isMoveReport(m, next holdfast.Move) bool {
-	m.Report = next.Report
-	was, errWas := json.Marshal(m)
-	is, err := json.Marshal(next)
-	return errWas == nil && err == nil && bytes.Equal(was, is)
+	return entries[0], err
 }

@@ -6,14 +6,11 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
-	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
 func TestANodeReportsOnItsOwnVolumesOnly(t *testing.T) {
-	v := viewOf("n2", mem.New())
-	v.Snapshot = func() *store.Snapshot {
-		return store.NewSnapshot(1, &holdfast.VolumeBinding{Volume: "own", Node: "n2"}, &holdfast.VolumeBinding{Volume: "other", Node: "n1"})
-	}
+	v := newWorld(t, &holdfast.VolumeBinding{Volume: "own", Node: "n2"}, &holdfast.VolumeBinding{Volume: "other", Node: "n1"}).view
+	v.Node = "n2"
 	for h, want := range map[holdfast.VolumeBinding]bool{
 		{Volume: "own", Node: "n2", ID: "x", Missing: true}:      true,
 		{Volume: "own", Node: "n2", Device: "/d", DeviceID: "x"}: true,
@@ -34,9 +31,9 @@ func TestANodeReportsOnItsOwnVolumesOnly(t *testing.T) {
 }
 
 func TestANodeOnlyReportsOnMovesToItself(t *testing.T) {
-	v := viewOf("n2", mem.New())
 	own, other := holdfast.Move{ID: "own", From: "n1", To: "n2", Phase: holdfast.MoveCopying}, holdfast.Move{ID: "other", From: "n2", To: "n3", Phase: holdfast.MoveCopying}
-	v.Snapshot = func() *store.Snapshot { return store.NewSnapshot(1, &own, &other) }
+	v := newWorld(t, &own, &other).view
+	v.Node = "n2"
 	for name, c := range map[string]struct {
 		move   holdfast.Move
 		change func(*holdfast.Move)

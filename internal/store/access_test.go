@@ -2,7 +2,6 @@ package store_test
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -20,9 +19,8 @@ func viewOf(node string, kv store.KV) store.NodeView {
 	}
 }
 
-// A worker sees an app's secrets from the change that assigns it a replica until its last replica
-// is gone.
-func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
+// A worker sees a release's secrets from the change that assigns it a replica until that replica is gone.
+func TestWorkerSeesOnlyItsReplicasSecrets(t *testing.T) {
 	ctx, kv := t.Context(), mem.New()
 	s, err := store.Open(ctx, kv)
 	if err != nil {
@@ -40,7 +38,9 @@ func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
 		}
 	}
 	release := func(app string, number int) *holdfast.Release {
-		return &holdfast.Release{App: app, Service: "db", Number: number, Spec: holdfast.Spec{Process: holdfast.Process{Env: []string{"PASSWORD=" + app}}}}
+		return &holdfast.Release{App: app, Service: "db", Number: number, Spec: holdfast.Spec{
+			Process: holdfast.Process{Env: []string{"PASSWORD=" + app}}, Files: []holdfast.FileMount{{Name: "key", Digest: "1"}},
+		}}
 	}
 	const whole, short, none = "whole", "short", "none"
 	look := func(entries []store.Entry) map[string]string {
@@ -64,7 +64,7 @@ func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
 	for _, app := range []string{"bank", "bank2", "shop"} {
 		put(&holdfast.App{Name: app}, release(app, 1), &holdfast.File{App: app, Name: "key", Digest: "1"})
 	}
-	put(&holdfast.Replica{ID: "s", App: "shop", Node: "n2"}, &holdfast.Token{ID: "t"}, &holdfast.Webhook{Name: "ops", URL: "PASSWORD"}, &holdfast.Secret{Name: "shop"})
+	put(&holdfast.Replica{ID: "s", App: "shop", Service: "db", Release: 1, Node: "n2"}, &holdfast.Token{ID: "t"}, &holdfast.Webhook{Name: "ops", URL: "PASSWORD"}, &holdfast.Secret{Name: "shop"})
 
 	v := viewOf("n2", kv)
 	entries, revision, err := v.Range(ctx, "")
@@ -88,67 +88,34 @@ func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
 	next := func() map[string]string { return look((<-batches).Changes) }
 	put(release("bank", 2))
 	want("before an assignment", next(), "releases/bank/db/00000002", short)
-	put(&holdfast.Replica{ID: "b", App: "bank", Node: "n2"})
+	put(&holdfast.Replica{ID: "b", App: "bank", Service: "db", Release: 2, Node: "n2"})
 	seen = next()
-	want("with an assignment", seen, "releases/bank/db/00000001", whole)
+	want("with an assignment", seen, "releases/bank/db/00000001", none)
 	want("with an assignment", seen, "releases/bank/db/00000002", whole)
 	want("with an assignment", seen, "files/bank/key/1", whole)
 	want("with an assignment", seen, "releases/bank2/db/00000001", none)
 	put(release("bank", 3))
-	want("while assigned", next(), "releases/bank/db/00000003", whole)
+	want("while assigned", next(), "releases/bank/db/00000003", short)
+	put(release("bank", 2))
+	want("while assigned", next(), "releases/bank/db/00000002", whole)
 	if err := s.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error { tx.Delete(&holdfast.Replica{ID: "b"}); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	next()
-	put(release("bank", 4))
-	want("after it", next(), "releases/bank/db/00000004", short)
-}
-
-// A worker can append to the audit log, but cannot read, change or delete entries.
-func TestWorkerCanOnlyAppendToAuditLog(t *testing.T) {
-	old := &holdfast.AuditEntry{ID: "1", Node: "n2", Who: "user eve"}
-	v := viewOf("n2", mem.New())
-	commit := func(op store.Op) error { _, err := v.Commit(t.Context(), nil, []store.Op{op}); return err }
-	v.Snapshot = func() *store.Snapshot { return store.NewSnapshot(1, old) }
-	for _, tt := range []struct {
-		what string
-		key  string
-		e    *holdfast.AuditEntry
-		ok   bool
-	}{
-		{"its own", "2", &holdfast.AuditEntry{ID: "2", Node: "n2"}, true},
-		{"another node's", "2", &holdfast.AuditEntry{ID: "2", Node: "n1"}, false},
-		{"under another key", "3", &holdfast.AuditEntry{ID: "2", Node: "n2"}, false},
-		{"one that is there", "1", &holdfast.AuditEntry{ID: "1", Node: "n2"}, false},
-		{"removal", "1", nil, false},
-	} {
-		op := store.Op{Key: "holdfast/audit/" + tt.key}
-		if tt.e != nil {
-			var err error
-			if op.Value, err = json.Marshal(tt.e); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := commit(op); (err == nil) != tt.ok {
-			t.Errorf("%s: %v", tt.what, err)
-		}
-	}
+	put(release("bank", 2))
+	want("after it", next(), "releases/bank/db/00000002", short)
 }
 
 func TestAWorkerWritesOnlyWellFormedRecords(t *testing.T) {
-	v := viewOf("w", mem.New())
-	v.Snapshot = func() *store.Snapshot {
-		return store.NewSnapshot(1, &holdfast.Replica{ID: "r", Node: "w"}, &holdfast.Event{ID: "old"})
-	}
+	v := newWorld(t, &holdfast.Replica{ID: "r", Node: "w"}).view
 	for _, tt := range []struct {
 		key, value string
 		ok         bool
 	}{
-		{"holdfast/events/1", `{"id":"1","node":"w"}`, true},
-		{"holdfast/events/1", `{"node":"w"}`, false},
-		{"holdfast/events/", `{"node":"w"}`, false},
-		{"holdfast/events/old", `{"id":"old","node":"w"}`, false},
-		{"holdfast/nodes/w", `{"id":"w"}`, true},
+		{"holdfast/events/1", `{"id":"1","node":"w","type":"node.joined"}`, true},
+		{"holdfast/events/1", `{"node":"w","type":"node.joined"}`, false},
+		{"holdfast/events/", `{"node":"w","type":"node.joined"}`, false},
+		{"holdfast/nodes/w", `{"id":"w","name":"worker"}`, true},
 		{"holdfast/nodes/w", `{"id":"m"}`, false},
 		{"holdfast/nodes/w", `{`, false},
 		{"nodes/w", `{"id":"w"}`, false},

@@ -1,13 +1,16 @@
 package etcd
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
@@ -56,9 +59,43 @@ func (e *Engine) Snapshot(ctx context.Context, w io.Writer) error {
 	return nil
 }
 
-// revisionBump keeps revisions increasing for clients that have seen a later state than the
-// restored one.
-const revisionBump = 1 << 30
+// revisionBump returns what to add to a snapshot's revision, so that revisions keep increasing for clients that have seen a later
+// state. The sum is the time in milliseconds, so each restore starts above the earlier ones, whichever snapshots they used. Volume
+// epochs and the IDs of moves are revisions.
+func revisionBump(revision int64, now time.Time) uint64 {
+	const margin = 1 << 30
+	ms := now.UnixMilli()
+	if ms <= max(revision, margin) { // the clock is wrong, or was at an earlier restore
+		return uint64(max(margin, ms))
+	}
+	return uint64(ms - revision)
+}
+
+// snapshotRevision returns the last revision in a snapshot file. It verifies the checksum first, because bbolt panics on damage.
+func snapshotRevision(path string) (int64, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return 0, err
+	}
+	hash := sha256.New()
+	if _, err := io.CopyN(hash, f, max(info.Size()-sha256.Size, 0)); err != nil {
+		return 0, err
+	}
+	sum, err := io.ReadAll(f)
+	if err != nil {
+		return 0, err
+	}
+	if !bytes.Equal(sum, hash.Sum(nil)) {
+		return 0, errors.New("the snapshot is damaged: its sha256 checksum does not match")
+	}
+	status, err := snapshot.NewV3(zap.NewNop()).Status(path)
+	return status.Revision, err
+}
 
 // Restore replaces the files in dir with a new single-member cluster that holds the contents of a
 // Snapshot. The new cluster has a new ID, so etcd refuses all traffic with members of the old one.
@@ -90,9 +127,13 @@ func restore(dir, name, url string, from io.Reader) error {
 	if err := durable.WriteStream(source, func(f *os.File) error { _, err := io.Copy(f, from); return err }); err != nil {
 		return err
 	}
+	revision, err := snapshotRevision(source)
+	if err != nil {
+		return err
+	}
 	err = snapshot.NewV3(zap.NewNop()).Restore(snapshot.RestoreConfig{
 		SnapshotPath: source, OutputDataDir: restored, Name: name, PeerURLs: []string{url},
-		InitialCluster: name + "=" + url, InitialClusterToken: rand.Text(), RevisionBump: revisionBump, MarkCompacted: true,
+		InitialCluster: name + "=" + url, InitialClusterToken: rand.Text(), RevisionBump: revisionBump(revision, time.Now()), MarkCompacted: true,
 	})
 	if err != nil {
 		return err

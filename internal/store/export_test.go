@@ -1,0 +1,9 @@
+package store
+
+import (
+	"maps"
+	"slices"
+)
+
+// Tables returns the names of all tables.
+func Tables() []string { return slices.Sorted(maps.Keys(decoders)) }
