@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/network/ipam"
 	"github.com/holdfast/holdfast/internal/network/wireguard"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // cluster is several nodes, each in a namespace, on segments that this process's own namespace joins as a router:
@@ -336,10 +337,10 @@ func TestTunnelComesBack(t *testing.T) {
 		t.Skip("this kernel has WireGuard")
 	}
 	old := a.tunnel.Pid
-	must(t, a.tunnel.Kill())
-	a.in(t, func() { // as the resync loop does, which here would run in another namespace
+	must(t, pidfd.Kill(t.Context(), old)) // it waits: a dying process resets connections, and only the loop would retry
+	a.in(t, func() {                      // as the resync loop does, which here would run in another namespace
 		for end := time.Now().Add(30 * time.Second); a.tunnel.Pid == old && time.Now().Before(end); {
-			must(t, a.restore())
+			must(t, a.restore(a.watcher.take()))
 		}
 	})
 	if a.tunnel.Pid == old {

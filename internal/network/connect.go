@@ -56,7 +56,7 @@ func (n *Network) connectLocked(s *sandbox, e Endpoint) error {
 			return fmt.Errorf("attach to network %s: %w", a.Network, err)
 		}
 	}
-	return nil
+	return n.recordAddrs(s)
 }
 
 func (s *sandbox) reopenLocked(netnsPath string) error {

@@ -13,7 +13,8 @@
 //
 // The rules are static. Only the elements of sets and maps change, in one nftables transaction.
 // Network.Apply takes the complete desired state and writes the difference from the kernel's, so it
-// is idempotent and safe after any crash. Restarting the agent changes nothing in the kernel.
+// is idempotent and safe after any crash. Restarting the agent changes nothing in the kernel. A Network
+// repairs what other programs change, and PathCheck verifies that traffic reaches other nodes.
 //
 // Package dns has the DNS server, which serves the Zone of the same Table from a process that
 // outlives the agent. Package ipam allocates addresses. This package works in the network namespace

@@ -32,6 +32,10 @@ func daddr(r uint32) expr.Any {
 	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}
 }
 
+func sport(r uint32) expr.Any {
+	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 2}
+}
+
 func dport(r uint32) expr.Any {
 	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
 }

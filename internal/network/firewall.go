@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os/exec"
 	"strings"
+
+	"github.com/holdfast/holdfast/internal/network/ipam"
 )
 
 // passFirewalls allows replica traffic through the node's other firewalls.
@@ -47,6 +49,7 @@ func iptablesRules(prefix string) [][]string {
 	return [][]string{
 		{"FORWARD", "-i", prefix + "+", "-j", "ACCEPT"},
 		{"FORWARD", "-o", prefix + "+", "-j", "ACCEPT"},
-		{"INPUT", "-i", prefix + "+", "-j", "ACCEPT"}, // DNS, sessions and the node's own services
+		{"INPUT", "-i", prefix + "+", "-j", "ACCEPT"},                      // DNS, sessions and the node's own services
+		{"INPUT", "-s", ipam.Nodes.String(), "-p", "icmp", "-j", "ACCEPT"}, // the path check
 	}
 }

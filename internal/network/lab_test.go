@@ -201,7 +201,7 @@ func newNode(t testing.TB) *node {
 
 func (n *node) open() {
 	n.t.Helper()
-	network, err := Open(Config{Log: slog.New(slog.DiscardHandler), MTU: 1500, reapAfter: 10 * time.Millisecond, resyncEvery: time.Hour})
+	network, err := Open(Config{Log: slog.New(slog.DiscardHandler), MTU: 1500, reapAfter: 10 * time.Millisecond, noResync: true})
 	must(n.t, err)
 	n.Network = network
 	n.names, err = dns.Listen(dns.Config{Addr: netip.AddrPortFrom(Gateway, DNSPort), Log: slog.New(slog.DiscardHandler)}, dns.Zone{})

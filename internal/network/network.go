@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -43,9 +44,9 @@ type Config struct {
 	// netnsPath, so only its guest can abort them. It must not block.
 	AbortInVM func(netnsPath string, conns []sockdiag.Conn)
 
-	reapAfter   time.Duration // default reapAfter
-	resyncEvery time.Duration // default 1 s
-	firewalld   string        // default firewalldDir
+	reapAfter time.Duration // default reapAfter
+	noResync  bool          // the test calls restore or resync
+	firewalld string        // default firewalldDir
 }
 
 const (
@@ -62,7 +63,9 @@ type Network struct {
 	mu        sync.Mutex // guards sandboxes
 	sandboxes map[string]*sandbox
 
-	taken atomic.Pointer[[]HostPort] // host ports used by other programs at the last Apply
+	taken   atomic.Pointer[[]HostPort] // host ports used by other programs at the last Apply
+	failure atomic.Pointer[failure]    // nil if the last repair succeeded
+	watcher *watcher
 
 	applyMu sync.Mutex // one Apply at a time; guards the rest
 	rules   ruleset
@@ -85,7 +88,6 @@ func Open(cfg Config) (*Network, error) {
 	cfg.Prefix = cmp.Or(cfg.Prefix, defaultPrefix)
 	cfg.Tunnel = cmp.Or(cfg.Tunnel, defaultTunnel)
 	cfg.reapAfter = cmp.Or(cfg.reapAfter, reapAfter)
-	cfg.resyncEvery = cmp.Or(cfg.resyncEvery, time.Second)
 	cfg.firewalld = cmp.Or(cfg.firewalld, firewalldDir)
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
@@ -100,12 +102,26 @@ func Open(cfg Config) (*Network, error) {
 		return nil, fmt.Errorf("open network: %w", err)
 	}
 	n.wg.Go(n.reapLoop)
-	n.wg.Go(n.resync)
+	n.wg.Go(n.watcher.run)
+	if !cfg.noResync {
+		n.wg.Go(n.resync)
+	}
 	return n, nil
 }
 
 func (n *Network) open() error {
+	lo, err := n.nl.LinkByName("lo")
+	if err != nil {
+		return fmt.Errorf("find lo: %w", err)
+	}
+	n.lo = lo.Attrs().Index
 	if err := n.prepareNode(); err != nil {
+		return err
+	}
+	if n.cfg.MTU == 0 {
+		n.cfg.MTU = n.defaultMTU()
+	}
+	if err := n.passFirewalls(); err != nil {
 		return err
 	}
 	if err := n.findSandboxes(); err != nil {
@@ -113,13 +129,18 @@ func (n *Network) open() error {
 	}
 	n.ports = portHolder{held: map[portKey]io.Closer{}}
 	n.rules = ruleset{table: n.cfg.Table, prefix: n.cfg.Prefix}
-	return n.rules.ensure()
+	if err := n.rules.ensure(); err != nil {
+		return err
+	}
+	n.watcher, err = watch()
+	return err
 }
 
 // Close releases the Network's handles. It leaves the kernel's state unchanged, so replicas keep
 // running.
 func (n *Network) Close() error {
 	close(n.closed)
+	n.watcher.socket.Close()
 	n.wg.Wait()
 	n.applyMu.Lock()
 	n.ports.close()
@@ -133,29 +154,20 @@ func (n *Network) Close() error {
 	return nil
 }
 
+// prepareNode sets what the node needs whatever its table is. The kernel reports no change if all is in place.
 func (n *Network) prepareNode() error {
-	if err := setSysctl("net/ipv4/ip_forward", "1"); err != nil {
-		return err
-	}
 	for _, most := range []string{"net/core/rmem_max", "net/core/wmem_max"} {
 		raiseSysctl(most, socketBuffer)
 	}
-	lo, err := n.nl.LinkByName("lo")
-	if err != nil {
-		return fmt.Errorf("find lo: %w", err)
-	}
-	n.lo = lo.Attrs().Index
+	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo", Index: n.lo}}
 	if err := n.nl.LinkSetUp(lo); err != nil {
 		return fmt.Errorf("set lo up: %w", err)
 	}
 	addr := &netlink.Addr{IPNet: hostNet(Gateway), Scope: int(netlink.SCOPE_UNIVERSE)}
-	if err := n.nl.AddrReplace(lo, addr); err != nil {
+	if err := n.nl.AddrAdd(lo, addr); err != nil && !errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("add %s to lo: %w", Gateway, err)
 	}
-	if n.cfg.MTU == 0 {
-		n.cfg.MTU = n.defaultMTU()
-	}
-	return n.passFirewalls()
+	return setSysctl("net/ipv4/ip_forward", "1")
 }
 
 // defaultMTU returns the MTU of the default route's link, so that replica traffic is not
@@ -206,6 +218,33 @@ func setOptionalSysctl(key, value string) error {
 		return err
 	}
 	return nil
+}
+
+// sysctl is a setting of a link. Its key is missing if the kernel lacks the feature, or the link is gone.
+type sysctl struct{ key, value string }
+
+// linkSysctls returns the settings of all our links. They disable IPv6, which would bypass all rules, and leave source address checks
+// to the rules.
+func linkSysctls(name string) []sysctl {
+	return []sysctl{
+		{"net/ipv6/conf/" + name + "/disable_ipv6", "1"},
+		{"net/ipv4/conf/" + name + "/rp_filter", "0"},
+		{"net/ipv4/conf/" + name + "/forwarding", "1"},
+	}
+}
+
+func setSysctls(all []sysctl) (err error) {
+	for _, s := range all {
+		err = errors.Join(err, setOptionalSysctl(s.key, s.value))
+	}
+	return err
+}
+
+func hasSysctls(all []sysctl) bool {
+	return !slices.ContainsFunc(all, func(s sysctl) bool {
+		text, err := os.ReadFile("/proc/sys/" + s.key)
+		return err == nil && string(text) != s.value+"\n"
+	})
 }
 
 func hostNet(a netip.Addr) *net.IPNet {

@@ -2,6 +2,7 @@ package network
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -108,7 +109,7 @@ func TestBesideAFirewall(t *testing.T) {
 			}
 			open()
 			firewall("iptables -F; " + rules) // it is restarted
-			must(t, n.restore())
+			must(t, n.restore(damage{}))
 			open()
 			must(t, n.Close())
 			n.open() // a restart of ours adds nothing
@@ -277,7 +278,7 @@ func TestRulesAreRepaired(t *testing.T) {
 			if out, err := exec.Command("nft", harm).CombinedOutput(); err != nil {
 				t.Fatalf("nft %s: %v\n%s", harm, err, out)
 			}
-			must(t, n.restore())
+			must(t, n.restore(damage{}))
 			reaches(t, client, "10.208.15.254:80", "web", "10.208.0.100")
 			refused(t, client, "10.208.16.1:80")
 			want := desired(n.table)
@@ -309,7 +310,9 @@ func TestRemove(t *testing.T) {
 	n.replica("web", 1, "front=10.208.0.1")
 	n.apply()
 	must(t, n.Remove())
-	must(t, n.restore())
+	if err := n.restore(damage{all: true}); !errors.Is(err, errNoTable) {
+		t.Errorf("a repair after the removal: %v", err)
+	}
 	must(t, n.Remove()) // nothing is there
 	if after := state(); after != before {
 		t.Errorf("before:\n%s\nafter:\n%s", before, after)

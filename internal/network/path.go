@@ -68,6 +68,15 @@ func nodeMAC(id string) net.HardwareAddr {
 // LinkOf returns the segment, MAC and MTU of the local interface that has address, or the zero Link
 // if there is none.
 func LinkOf(address netip.Addr) holdfast.Link {
+	link, segment := linkWith(address)
+	if link == nil {
+		return holdfast.Link{}
+	}
+	return holdfast.Link{Segment: segment, MAC: link.Attrs().HardwareAddr.String(), MTU: link.Attrs().MTU}
+}
+
+// linkWith returns the local interface that has address, and its subnet. The link is nil if there is none.
+func linkWith(address netip.Addr) (netlink.Link, netip.Prefix) {
 	// Package net would list all addresses once per interface, and each replica has an interface.
 	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is still worth searching
 	for _, a := range addrs {
@@ -76,8 +85,8 @@ func LinkOf(address netip.Addr) holdfast.Link {
 		}
 		if link, err := netlink.LinkByIndex(a.LinkIndex); err == nil {
 			bits, _ := cmp.Or(a.Peer, a.IPNet).Mask.Size()
-			return holdfast.Link{Segment: netip.PrefixFrom(address, bits).Masked(), MAC: link.Attrs().HardwareAddr.String(), MTU: link.Attrs().MTU}
+			return link, netip.PrefixFrom(address, bits).Masked()
 		}
 	}
-	return holdfast.Link{}
+	return nil, netip.Prefix{}
 }

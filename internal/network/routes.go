@@ -29,6 +29,9 @@ type route struct {
 	mtu  int
 }
 
+// slot is equal for routes that replace each other in the kernel. Unreachable routes have their own metric.
+func (r route) slot() route { return route{to: r.to, link: min(r.link, 1)} }
+
 // applyRoutes adds routes to other nodes and their replicas. It makes unassigned addresses in our
 // networks unreachable, so that traffic to a removed replica fails immediately instead of taking
 // the default route. New routes are added before old ones are removed.
@@ -44,12 +47,12 @@ func (n *Network) applyRoutes(t Table) error {
 		return fmt.Errorf("list routes: %w", err)
 	}
 	have := map[route]bool{}
-	taken := map[netip.Prefix]bool{} // destinations whose route is replaced, not removed
+	taken := map[route]bool{} // slots whose route is replaced, not removed
 	for _, r := range there {
 		have[routeOf(r)] = true
 	}
 	for r := range want {
-		taken[r.to] = true
+		taken[r.slot()] = true
 		if have[r] {
 			continue
 		}
@@ -58,7 +61,7 @@ func (n *Network) applyRoutes(t Table) error {
 		}
 	}
 	for r := range have {
-		if want[r] || taken[r.to] {
+		if want[r] || taken[r.slot()] {
 			continue
 		}
 		if err := n.nl.RouteDel(r.kernel()); err != nil && !errors.Is(err, syscall.ESRCH) {

@@ -13,7 +13,7 @@ import (
 
 // schema is the version of the table's layout. A table with another version is replaced entirely,
 // in one transaction. Increment it with every change to chains, rules or sets.
-const schema = "schema_11"
+const schema = "schema_12"
 
 const protoVRRP = 112 // IP protocol number
 
@@ -126,8 +126,11 @@ func staticChains(prefix string) []chain {
 			rule(fromReplica, isAddr(daddr, dockerResolver), isPort(53), accept()),
 			rule(fromReplica, isLoopback(daddr), drop()),
 			rule(fromReplica, isProto(protoVRRP), notIn(setSubnets, daddr), drop()), // masqueraded, it could take a floating IP down
-			rule(isLocal(), in(setTunnels, l4proto, dport), notIn(setHosts, saddr), drop()),
-			rule(notFromReplica, notLo, in(setSubnets, saddr), isSpoofed(), drop()), // reverse path check
+			// VXLAN trusts a node's address. Masquerading would give it to a replica's packets, and a gateway to a replica's replies.
+			rule(fromReplica, in(setTunnels, l4proto, dport), notIn(setSubnets, daddr), drop()),
+			rule(in(setTunnels, l4proto, sport), in(setHosts, saddr), drop()),
+			rule(eq(iifname, []byte(vxlanLink+"\x00")), notFrom(setOrigins), drop()), // the link outlives its last peer
+			rule(notFromReplica, notLo, in(setSubnets, saddr), isSpoofed(), drop()),  // reverse path check
 			rule(notFromReplica, notLo, in(setSubnets, saddr), notFrom(setOrigins), drop()),
 		}},
 		{name: "dstnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPrerouting, priority: -100, rules: [][]expr.Any{
@@ -160,6 +163,7 @@ func staticChains(prefix string) []chain {
 			rule(refuse()),
 		}},
 		{name: "input", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookInput, priority: 0, rules: [][]expr.Any{
+			rule(in(setTunnels, l4proto, dport), notIn(setHosts, saddr), drop()), // here, it covers broadcasts too
 			rule(fromReplica, jump("node")),
 		}},
 		{name: "node", rules: [][]expr.Any{

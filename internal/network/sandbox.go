@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -25,6 +26,7 @@ import (
 type sandbox struct {
 	name string // of the veth's end on the node
 	host int    // its index
+	mtu  int
 
 	mu    sync.Mutex      // guards the rest
 	inner *netlink.Handle // in the sandbox's namespace, from Prepare to Connect; nil when not open
@@ -139,21 +141,16 @@ func (n *Network) ensureVeth(name string, ns netns.NsHandle) (*sandbox, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find veth %s: %w", name, err)
 	}
-	if err := hardenVeth(name); err != nil {
+	if err := setSysctls(vethSysctls(name)); err != nil {
 		return nil, err
 	}
-	return &sandbox{name: name, host: link.Attrs().Index}, nil
+	return &sandbox{name: name, host: link.Attrs().Index, mtu: link.Attrs().MTU}, nil
 }
 
-// hardenVeth configures the host end. It disables IPv6, which would bypass all rules. It sets
-// route_localnet for ports published on 127.0.0.1; the rules keep replicas from the node's
-// loopback. It leaves source address checks to the rules.
-func hardenVeth(name string) error {
-	return errors.Join(
-		setOptionalSysctl("net/ipv6/conf/"+name+"/disable_ipv6", "1"),
-		setSysctl("net/ipv4/conf/"+name+"/route_localnet", "1"),
-		setSysctl("net/ipv4/conf/"+name+"/rp_filter", "0"),
-	)
+// vethSysctls returns the settings of the host end. route_localnet is for ports published on 127.0.0.1; the rules keep replicas from
+// the node's loopback.
+func vethSysctls(name string) []sysctl {
+	return append(linkSysctls(name), sysctl{"net/ipv4/conf/" + name + "/route_localnet", "1"})
 }
 
 // macs returns fixed, locally administered addresses for a veth's ends. They allow permanent
@@ -241,7 +238,12 @@ func (n *Network) findSandboxes() error {
 	byIndex := map[int]*sandbox{}
 	for _, l := range links {
 		if name := l.Attrs().Name; strings.HasPrefix(name, n.cfg.Prefix) {
-			s := &sandbox{name: name, host: l.Attrs().Index}
+			s := &sandbox{name: name, host: l.Attrs().Index, mtu: l.Attrs().MTU}
+			for word := range strings.FieldsSeq(l.Attrs().Alias) { // see recordAddrs
+				if addr, err := netip.ParseAddr(word); err == nil {
+					s.addrs = append(s.addrs, addr)
+				}
+			}
 			byIndex[s.host] = s
 			n.sandboxes[foundKey(name)] = s
 		}
@@ -255,9 +257,23 @@ func (n *Network) findSandboxes() error {
 		if s == nil || r.Dst == nil {
 			continue
 		}
-		if addr, ok := netip.AddrFromSlice(r.Dst.IP.To4()); ok {
+		if addr, ok := netip.AddrFromSlice(r.Dst.IP.To4()); ok && !slices.Contains(s.addrs, addr) {
 			s.addrs = append(s.addrs, addr)
 		}
+	}
+	return nil
+}
+
+// recordAddrs writes the sandbox's addresses to its link's alias, as many as fit. The next agent finds them there even if the routes
+// were flushed meanwhile.
+func (n *Network) recordAddrs(s *sandbox) error {
+	const most = 15 // an alias has 255 bytes
+	var alias string
+	for _, addr := range s.addrs[:min(len(s.addrs), most)] {
+		alias += addr.String() + " "
+	}
+	if err := n.nl.LinkSetAlias(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: s.host}}, alias); err != nil {
+		return fmt.Errorf("set the alias of %s: %w", s.name, err)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func (n *Network) ensureVXLAN(this Node) (index int, err error) {
 	found, err := n.nl.LinkByName(vxlanLink)
 	if err == nil {
 		if have, ok := found.(*netlink.Vxlan); ok && sameVXLAN(have, want) {
-			return have.Index, nil
+			return have.Index, n.restoreLink(have, want.MTU, linkSysctls(vxlanLink))
 		}
 		if err := n.nl.LinkDel(found); err != nil {
 			return 0, fmt.Errorf("remove existing link with different settings: %w", err)
@@ -69,20 +69,12 @@ func (n *Network) ensureVXLAN(this Node) (index int, err error) {
 	if found, err = n.nl.LinkByName(vxlanLink); err != nil {
 		return 0, err
 	}
-	return found.Attrs().Index, hardenTunnel(vxlanLink)
+	return found.Attrs().Index, setSysctls(linkSysctls(vxlanLink))
 }
 
 func sameVXLAN(a, b *netlink.Vxlan) bool {
-	return a.VxlanId == b.VxlanId && a.Port == b.Port && a.SrcAddr.Equal(b.SrcAddr) && a.MTU == b.MTU &&
-		bytes.Equal(a.HardwareAddr, b.HardwareAddr) && !a.Learning && a.Flags&net.FlagUp != 0
-}
-
-// hardenTunnel disables IPv6 on a link between nodes and leaves source address checks to the rules.
-func hardenTunnel(name string) error {
-	return errors.Join(
-		setOptionalSysctl("net/ipv6/conf/"+name+"/disable_ipv6", "1"),
-		setSysctl("net/ipv4/conf/"+name+"/rp_filter", "0"),
-	)
+	return a.VxlanId == b.VxlanId && a.Port == b.Port && a.SrcAddr.Equal(b.SrcAddr) &&
+		bytes.Equal(a.HardwareAddr, b.HardwareAddr) && !a.Learning
 }
 
 // neighbourEntry is a neighbour entry (address → MAC) or a forwarding entry (MAC → host) of the
@@ -110,12 +102,14 @@ func (n *Network) applyNeighbours(link int, nodes []Node) error {
 		want = append(want, neighbourEntry{unix.AF_BRIDGE, o.Address, mac}, neighbourEntry{unix.AF_INET, o.Link.Addr, mac})
 	}
 	for _, family := range []int{unix.AF_BRIDGE, unix.AF_INET} {
-		there, err := n.nl.NeighList(link, family)
+		there, err := dump(func() ([]netlink.Neigh, error) { return n.nl.NeighList(link, family) })
 		if err != nil {
 			return fmt.Errorf("list neighbours of %s: %w", vxlanLink, err)
 		}
 		for _, e := range there {
-			have = append(have, neighbourEntry{family, addrOf(e.IP), string(e.HardwareAddr)})
+			if e.State&netlink.NUD_PERMANENT != 0 { // the others are the kernel's attempts to resolve an address
+				have = append(have, neighbourEntry{family, addrOf(e.IP), string(e.HardwareAddr)})
+			}
 		}
 	}
 	for _, e := range have { // delete first, since a MAC maps to only one host

@@ -119,12 +119,7 @@ func (n *Network) ensureWireGuard(ctx context.Context, mtu int) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if link.Attrs().Flags&net.FlagUp == 0 {
-		if err := n.nl.LinkSetUp(link); err != nil {
-			return 0, err
-		}
-	}
-	return link.Attrs().Index, hardenTunnel(n.cfg.Tunnel)
+	return link.Attrs().Index, n.restoreLink(link, mtu, linkSysctls(n.cfg.Tunnel))
 }
 
 func (n *Network) makeWireGuard(ctx context.Context, mtu int) (netlink.Link, error) {
