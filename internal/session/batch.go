@@ -1,6 +1,10 @@
 package session
 
-import "github.com/holdfast/holdfast/internal/session/keyspace"
+import (
+	"time"
+
+	"github.com/holdfast/holdfast/internal/session/keyspace"
+)
 
 // batch holds one loop iteration's commands for a service: either writes for its log, or reads that
 // wait for Log.Read.
@@ -9,6 +13,11 @@ type batch struct {
 	read    bool
 	data    []byte
 	from    []waiter // the sender of each command
+
+	// The progress of reads.
+	err    error  // of Log.Read
+	served int    // commands
+	rest   []byte // the end of data
 }
 
 func (b *batch) add(c *conn, args [][]byte) {
@@ -49,7 +58,10 @@ func (l *loop) batch(v *service, read bool) *batch {
 func (l *loop) submit() {
 	for i, b := range l.open {
 		if b.read {
-			b.service.log.Read(func(err error) { l.post(func() { l.serveReads(b, err) }) })
+			b.service.log.Read(func(err error) {
+				b.err, b.served, b.rest = err, 0, b.data
+				l.post(func() { l.serveReads(b) })
+			})
 		} else {
 			l.batchHint = max(len(b.data)+len(b.data)/4, l.batchHint-l.batchHint/16)
 			b.service.log.Submit(b.data, func(replies [][]byte, err error) {
@@ -77,6 +89,7 @@ func (l *loop) applied(b *batch, replies [][]byte, err error) {
 			continue
 		}
 		c.out = append(c.out, replies[i]...)
+		l.account(c)
 		l.checkScriptReply(c, replies[i])
 		if c.before >= 0 && c.writes == 0 {
 			c.executed(replies[i])
@@ -88,25 +101,31 @@ func (l *loop) applied(b *batch, replies [][]byte, err error) {
 func errorReply(err error) []byte { return []byte("-" + err.Error() + "\r\n") }
 
 // serveReads executes the reads of a batch.
-func (l *loop) serveReads(b *batch, err error) {
-	l.now = l.srv.cfg.Now().UnixMilli() // must not predate the log's confirmation
-	in := b.data
-	for _, w := range b.from {
+func (l *loop) serveReads(b *batch) {
+	l.now = time.Now() // must not predate the log's confirmation
+	for ; b.served < len(b.from); b.served++ {
+		if l.postponeReads(b) {
+			l.unlock()
+			l.out = l.out[:0]
+			return
+		}
+		w := b.from[b.served]
 		c := w.conn
 		var call keyspace.Call
-		in = call.Decode(in)
+		b.rest = call.Decode(b.rest)
 		if c.gen != w.gen {
 			continue
 		}
 		c.reads--
 		c.last = c.last && c.reads > 0
 		l.out = l.out[:0]
-		if err != nil {
-			l.out = append(l.out, errorReply(err)...)
+		if b.err != nil {
+			l.out = append(l.out, errorReply(b.err)...)
 		} else {
 			l.execute(c, keyspace.Lookup(call.Args[0]), call.Args)
 		}
 		c.out = append(c.out, l.out...)
+		l.account(c)
 	}
 	l.unlock()
 	l.out = l.out[:0]

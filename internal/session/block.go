@@ -105,7 +105,7 @@ func (l *loop) unblock(c *conn) {
 	if b.timer != nil {
 		b.timer.Stop()
 	}
-	l.lock(v.space)
+	l.lock(v)
 	for _, k := range b.keys {
 		if v.waiting[k] = slices.DeleteFunc(v.waiting[k], func(other *blocked) bool { return other == b }); len(v.waiting[k]) == 0 {
 			delete(v.waiting, k)
@@ -198,7 +198,7 @@ func (l *loop) retry(b *blocked) {
 		return
 	}
 	call := keyspace.Call{Args: b.args, DB: c.db, Now: l.clock(c.service), Proto: c.proto}
-	l.lock(c.service.space)
+	l.lock(c.service)
 	c.service.space.Execute(b.cmd, &call)
 	b.woken = false
 	l.unlock()
@@ -223,12 +223,12 @@ func (l *loop) waits(b *blocked) bool {
 func (l *loop) attempt(b *blocked) {
 	c, v, id := b.conn, b.conn.service, rand.Text()
 	b.attempting = true
-	l.lock(v.space)
+	l.lock(v)
 	v.attempts[id] = b
 	l.unlock()
 	l.submitPop(v, c.db, c.proto, keyspace.PopCommand(id, b.args), func(err error) {
 		if notExecuted(err) {
-			l.lock(v.space)
+			l.lock(v)
 			delete(v.attempts, id)
 			l.unlock()
 		}
@@ -261,7 +261,7 @@ func (l *loop) popped(v *service, b *blocked, reply []byte, undo [][]byte) {
 	case b.expired:
 		l.answer(b, resp.AppendNullArray(nil, b.conn.proto))
 	default:
-		l.lock(v.space)
+		l.lock(v)
 		b.woken = false
 		v.wakeRivals(b)
 		l.unlock()

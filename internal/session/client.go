@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/resp"
@@ -43,7 +44,7 @@ func (l *loop) client(c *conn, args [][]byte) {
 	case "SETINFO":
 		l.setInfo(c, args)
 	case "LIST": // this client, and the keyspace's named clients
-		l.lock(c.service.space)
+		l.lock(c.service)
 		others := slices.DeleteFunc(c.service.space.Topics(keyspace.NamedClient), func(line string) bool { return line == c.listed.Name })
 		l.unlock()
 		l.out = resp.AppendBulk(l.out, strings.Join(append(others, c.describe(l)), "\n")+"\n")
@@ -76,7 +77,7 @@ func (l *loop) setInfo(c *conn, args [][]byte) {
 
 func (c *conn) describe(l *loop) string {
 	return fmt.Sprintf("id=%d addr=%s name=%s age=%d db=%d sub=%d multi=%d resp=%d lib-name=%s lib-ver=%s user=%s",
-		c.id, c.client, c.name, int(l.srv.cfg.Now().Sub(c.since).Seconds()), c.db, len(c.subs), c.queued(), c.proto,
+		c.id, c.client, c.name, int(time.Since(c.since).Seconds()), c.db, len(c.subs), c.queued(), c.proto,
 		c.library[0], c.library[1], c.service.Name)
 }
 
@@ -188,7 +189,7 @@ func (l *loop) config(c *conn, args [][]byte) {
 const notifyOption = "notify-keyspace-events"
 
 func (l *loop) configGet(c *conn, patterns [][]byte) {
-	l.lock(c.service.space)
+	l.lock(c.service)
 	events := c.service.space.Events()
 	limits, _ := c.service.space.Limits()
 	l.unlock()
@@ -203,9 +204,10 @@ func (l *loop) configGet(c *conn, patterns [][]byte) {
 		{"timeout", "0"},
 	}
 	var found [][2]string
+	var names keyspace.Matcher
 	for _, kv := range all {
 		for _, p := range patterns {
-			if keyspace.Glob(strings.ToLower(string(p)), kv[0]) {
+			if names.Match(strings.ToLower(string(p)), kv[0]) {
 				found = append(found, kv)
 				break
 			}
@@ -221,7 +223,7 @@ func (l *loop) configGet(c *conn, patterns [][]byte) {
 const Compatible = "7.0.0"
 
 func (l *loop) info(c *conn, args [][]byte) {
-	l.lock(c.service.space)
+	l.lock(c.service)
 	keys := ""
 	for i := range keyspace.Databases {
 		if n, expires := c.service.space.Size(i); n > 0 {
@@ -231,7 +233,7 @@ func (l *loop) info(c *conn, args [][]byte) {
 	used, blocked := c.service.space.Usage(), c.service.blocked()
 	limits, _ := c.service.space.Limits()
 	l.unlock()
-	up := int(l.srv.cfg.Now().Sub(l.srv.began).Seconds())
+	up := int(time.Since(l.srv.began).Seconds())
 	sections := []struct{ name, text string }{
 		{"server", fmt.Sprintf("redis_version:%s\r\nredis_mode:standalone\r\nos:Linux\r\narch_bits:64\r\nrun_id:%s\r\n"+
 			"tcp_port:0\r\nuptime_in_seconds:%d\r\nuptime_in_days:%d\r\n", Compatible, l.srv.runID, up, up/86400)},

@@ -33,7 +33,10 @@ func (l *loop) command(c *conn, args [][]byte) bool {
 		if c.writes+c.reads > 0 {
 			return false
 		}
-		l.slowPath(c, cmd, args)
+		began := time.Now()
+		if l.slowPath(c, cmd, args); c.service != nil {
+			l.spendSince(c.service, began)
+		}
 		l.announce(c)
 		return !c.awaits
 	}
@@ -99,13 +102,14 @@ func (l *loop) keyed(c *conn, cmd *keyspace.Command, args [][]byte) bool {
 
 // execute executes a command on this node's Space.
 func (l *loop) execute(c *conn, cmd *keyspace.Command, args [][]byte) {
-	l.lock(c.service.space)
+	l.lock(c.service)
 	l.call.Args, l.call.DB, l.call.Now, l.call.Proto, l.call.Out = args, c.db, l.clock(c.service), c.proto, l.out
 	if l.call.Legacy = c.service.legacy.Load(); !cmd.Blocks() {
 		c.service.space.Execute(cmd, &l.call)
 	} else if l.executeBlocking(c, cmd); c.blocked == nil {
 		c.deadline = time.Time{}
 	}
+	l.spend(c.service, c.service.space.Work())
 	l.checkScriptReply(c, l.call.Out[len(l.out):])
 	l.out, l.call.Out = l.call.Out, nil
 }

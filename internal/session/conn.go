@@ -38,10 +38,16 @@ type conn struct {
 	last   bool   // the last of those may block, so nothing may overtake it
 	held   bool   // out waits for an announcement
 
+	postponed    bool     // its service has had its turn
+	payer        *service // counts buffered; see account
+	buffered     int
+	watchedBytes int
+
 	multi   *transaction
 	before  int // the database selected before the transaction in flight, or -1
 	watched []keyspace.Watch
 	subs    map[keyspace.Topic]bool
+	subsOf  [keyspace.TopicKinds]int // their number by kind
 	blocked *blocked
 
 	deadline    time.Time      // of the blocked command
@@ -66,7 +72,7 @@ func (l *loop) connected(fd int32, client netip.AddrPort, id uint64) *conn {
 		l.gen++
 	}
 	c := &conn{
-		loop: l, fd: fd, gen: l.gen, id: id, client: client, since: l.srv.cfg.Now(),
+		loop: l, fd: fd, gen: l.gen, id: id, client: client, since: time.Now(),
 		proto: 2, limits: resp.Untrusted, before: -1, events: unix.EPOLLIN,
 	}
 	if err := epoll.Add(l.epoll, fd, c.gen, c.events); err != nil {
@@ -87,6 +93,7 @@ func (l *loop) close(c *conn) {
 	l.conns[c.fd] = nil
 	closeFD(c.fd)
 	c.gen = 0
+	l.account(c)
 	c.leave()
 	l.announce(c)
 	l.unblock(c)
@@ -94,7 +101,7 @@ func (l *loop) close(c *conn) {
 
 // stalled reports whether c's input must not be processed for now.
 func (c *conn) stalled() bool {
-	return c.eof || c.awaits || c.held || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
+	return c.eof || c.awaits || c.held || c.postponed || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
 }
 
 func (l *loop) readable(c *conn) {
@@ -149,6 +156,10 @@ func (l *loop) serve(c *conn, in []byte) {
 func (l *loop) process(c *conn, in []byte) int {
 	used := 0
 	for used < len(in) && !c.stalled() && len(l.out) < pauseOut {
+		if l.hadTurn(c.service) {
+			l.postpone(c)
+			break
+		}
 		n, err := l.parser.Next(in[used:], &c.limits)
 		if err != nil {
 			if c.writes+c.reads > 0 {
@@ -219,6 +230,7 @@ func (l *loop) watch(c *conn) bool {
 		l.close(c)
 		return false
 	}
+	l.account(c)
 	events := uint32(0)
 	if !c.stalled() && !c.backlogged() {
 		events |= unix.EPOLLIN

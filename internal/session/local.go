@@ -231,7 +231,9 @@ func (l *loop) selectDB(c *conn, args [][]byte) {
 }
 
 func (l *loop) time(c *conn, _ [][]byte) {
-	now := l.srv.cfg.Now().Add(time.Duration(l.clock(c.service)-l.now) * time.Millisecond)
+	l.lock(c.service)
+	now := time.UnixMilli(c.service.time(time.Now()) + c.service.space.Skew())
+	l.unlock()
 	l.out = resp.AppendArray(l.out, 2)
 	l.out = resp.AppendBulk(l.out, strconv.FormatInt(now.Unix(), 10))
 	l.out = resp.AppendBulk(l.out, strconv.Itoa(now.Nanosecond()/1000))

@@ -17,7 +17,7 @@ type loop struct {
 	srv   *Server
 	epoll int
 	mail  *epoll.Mailbox
-	now   int64 // Unix ms at the start of this iteration
+	now   time.Time // the start of this iteration
 
 	conns     []*conn // by fd
 	listening map[int32]bool
@@ -33,6 +33,9 @@ type loop struct {
 	open      []*batch // batches of this iteration
 	spare     []*batch
 	batchHint int // recent batch size in bytes
+
+	spent     map[*service]int // work in this iteration
+	lateReads []*batch         // confirmed, and waiting for their service's turn
 
 	pops int // blocking pops, and their undoing, in the log
 
@@ -52,7 +55,7 @@ func newLoop(srv *Server) (*loop, error) {
 		unix.Close(poll)
 		return nil, err
 	}
-	l := &loop{srv: srv, epoll: poll, mail: mail, listening: map[int32]bool{}, in: make([]byte, readSize)}
+	l := &loop{srv: srv, epoll: poll, mail: mail, listening: map[int32]bool{}, spent: map[*service]int{}, in: make([]byte, readSize)}
 	return l, nil
 }
 
@@ -78,7 +81,7 @@ func (l *loop) run(ctx context.Context) {
 	events := make([]unix.EpollEvent, 512)
 	n, turn := 0, time.Now()
 	for ctx.Err() == nil {
-		busy := n >= worthPolling
+		busy := n >= worthPolling || len(l.lateReads) > 0
 		n = 0
 		if busy {
 			if now := time.Now(); now.Sub(turn) > goschedEvery {
@@ -87,13 +90,14 @@ func (l *loop) run(ctx context.Context) {
 			}
 			n = epoll.Poll(l.epoll, events)
 		}
-		if n == 0 {
+		if n == 0 && len(l.lateReads) == 0 {
 			var err error
 			if n, err = unix.EpollWait(l.epoll, events, -1); err != nil {
 				n = 0
 			}
 		}
-		l.now = l.srv.cfg.Now().UnixMilli()
+		l.now = time.Now()
+		l.nextTurn()
 		for i := range events[:n] {
 			l.handle(&events[i])
 		}
@@ -187,12 +191,16 @@ func (l *loop) acceptAll(fd int32) {
 }
 
 // lock locks a keyspace. Consecutive commands on it share one acquisition.
-func (l *loop) lock(s *keyspace.Space) {
-	if l.locked != s {
-		l.unlock()
-		s.Lock()
-		l.locked = s
+func (l *loop) lock(v *service) {
+	if l.locked == v.space {
+		return
 	}
+	if l.unlock(); !v.space.TryLock() {
+		began := time.Now()
+		v.space.Lock()
+		l.spendSince(v, began)
+	}
+	l.locked = v.space
 }
 
 func (l *loop) unlock() {

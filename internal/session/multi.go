@@ -112,8 +112,12 @@ func (l *loop) watchKeys(c *conn, args [][]byte) {
 		l.fail("ERR WATCH inside MULTI is not allowed")
 		return
 	}
-	l.lock(c.service.space)
+	l.lock(c.service)
+	if len(c.watched) == 0 {
+		c.watchedBytes = 0
+	}
 	for _, key := range args[1:] {
+		c.watchedBytes += len(key) + 64
 		version := c.service.space.Version(c.db, key, l.clock(c.service))
 		c.watched = append(c.watched, keyspace.Watch{DB: c.db, Key: append([]byte(nil), key...), Version: version})
 	}

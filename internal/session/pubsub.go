@@ -16,11 +16,11 @@ var (
 
 // hub tracks one service's subscriptions and named clients on this node.
 type hub struct {
-	mu      sync.Mutex
-	subs    map[keyspace.Topic]map[*conn]uint32 // with the connection's generation
-	n       [keyspace.TopicKinds]int            // topics by kind
-	bytes   int                                 // of the topics
-	changed map[keyspace.Topic]int              // numbers of clients that are not announced yet
+	mu       sync.Mutex
+	subs     map[keyspace.Topic]map[*conn]uint32 // with the connection's generation
+	patterns map[keyspace.Topic]bool             // the topics of that kind
+	bytes    int                                 // of the topics
+	changed  map[keyspace.Topic]int              // numbers of clients that are not announced yet
 }
 
 // A hub's topics are limited, because they must fit in one announcement.
@@ -31,6 +31,7 @@ const (
 
 func (h *hub) init() {
 	h.subs, h.changed = map[keyspace.Topic]map[*conn]uint32{}, map[keyspace.Topic]int{}
+	h.patterns = map[keyspace.Topic]bool{}
 }
 
 func (h *hub) fits(bytes int) bool {
@@ -44,7 +45,9 @@ func (h *hub) join(c *conn, s keyspace.Topic) {
 	defer h.mu.Unlock()
 	if h.subs[s] == nil {
 		h.subs[s] = map[*conn]uint32{}
-		h.n[s.Kind]++
+		if s.Kind == keyspace.Pattern {
+			h.patterns[s] = true
+		}
 		h.bytes += len(s.Name) + perTopic
 	}
 	h.subs[s][c] = c.gen
@@ -57,7 +60,7 @@ func (h *hub) part(c *conn, s keyspace.Topic) {
 	defer h.mu.Unlock()
 	if delete(h.subs[s], c); len(h.subs[s]) == 0 {
 		delete(h.subs, s)
-		h.n[s.Kind]--
+		delete(h.patterns, s)
 		h.bytes -= len(s.Name) + perTopic
 	}
 	h.changed[s], c.unannounced = len(h.subs[s]), c.service
@@ -82,7 +85,7 @@ func (c *conn) leave() {
 	for s := range c.subs {
 		c.service.hub.part(c, s)
 	}
-	c.subs = nil
+	c.subs, c.subsOf = nil, [keyspace.TopicKinds]int{}
 	c.setName("")
 }
 
@@ -98,11 +101,12 @@ func (h *hub) publish(channel, message []byte, shard bool) int {
 		s.Kind = keyspace.ShardChannel
 	}
 	n := h.deliver(s, channel, message)
-	if shard || h.n[keyspace.Pattern] == 0 {
+	if shard {
 		return n
 	}
-	for p := range h.subs {
-		if p.Kind == keyspace.Pattern && keyspace.Glob(p.Name, s.Name) {
+	var patterns keyspace.Matcher
+	for p := range h.patterns {
+		if patterns.Match(p.Name, s.Name) {
 			n += h.deliver(p, channel, message)
 		}
 	}
@@ -163,6 +167,7 @@ func (c *conn) subscribe(s keyspace.Topic) {
 	}
 	if !c.subs[s] {
 		c.subs[s] = true
+		c.subsOf[s.Kind]++
 		c.service.hub.join(c, s)
 	}
 }
@@ -182,6 +187,7 @@ func unsubscribe(kind keyspace.TopicKind) func(*loop, *conn, [][]byte) {
 			s := keyspace.Topic{Kind: kind, Name: name}
 			if c.subs[s] {
 				delete(c.subs, s)
+				c.subsOf[kind]--
 				c.service.hub.part(c, s)
 			}
 			l.confirm(c, leaveNames, kind, &s)
@@ -194,11 +200,9 @@ func unsubscribe(kind keyspace.TopicKind) func(*loop, *conn, [][]byte) {
 
 // confirm appends the reply to a subscribe or unsubscribe, with the subscription count.
 func (l *loop) confirm(c *conn, names [3]string, kind keyspace.TopicKind, s *keyspace.Topic) {
-	n := 0
-	for other := range c.subs {
-		if (other.Kind == keyspace.ShardChannel) == (kind == keyspace.ShardChannel) {
-			n++
-		}
+	n := c.subsOf[keyspace.ShardChannel]
+	if kind != keyspace.ShardChannel {
+		n = len(c.subs) - n
 	}
 	l.out = resp.AppendBulk(resp.AppendPush(l.out, c.proto, 3), names[kind])
 	if s != nil {

@@ -33,8 +33,7 @@ import (
 
 // Config of a Server.
 type Config struct {
-	Loops int              // default: one per two CPUs
-	Now   func() time.Time // default: time.Now
+	Loops int // default: one per two CPUs
 	Log   *slog.Logger
 	Node  string // identifies the server among a service's replicas, also after a restart; default: random
 	// Unsupported, if not nil, is called when a service sends an unsupported command. It must not block.
@@ -75,9 +74,6 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Node == "" {
 		cfg.Node = fmt.Sprint(rand.Uint64())
 	}
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
@@ -86,7 +82,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	ctx, end := context.WithCancel(context.Background())
 	s := &Server{
-		cfg: cfg, end: end, began: cfg.Now(), runID: fmt.Sprintf("%016x%016x%08x", rand.Uint64(), rand.Uint64(), rand.Uint32()),
+		cfg: cfg, end: end, began: time.Now(), runID: fmt.Sprintf("%016x%016x%08x", rand.Uint64(), rand.Uint64(), rand.Uint32()),
 		services: map[string]*service{}, passwords: map[[sha256.Size]byte]*service{},
 	}
 	for range cfg.Loops {
@@ -130,9 +126,9 @@ type Log interface {
 	Leads() bool
 	// Others returns the minimum number of other nodes that have each acknowledged write.
 	Others() int
-	// Ahead returns how many ms the leader's clock, which decides key expiry, is ahead of this
-	// node's.
-	Ahead() int64
+	// Time returns the keyspace's time, which decides key expiry, at a moment that time.Now has
+	// returned. See keyspace.Space.Skew.
+	Time(at time.Time) int64
 }
 
 // Open creates a service's Space and starts accepting its clients. If connect is not nil, it
@@ -301,7 +297,7 @@ func (s *Server) sweep(ctx context.Context) {
 		s.mu.RUnlock()
 		for _, v := range all {
 			v.repairPresence()
-			v.sweep(s.cfg.Now().UnixMilli(), time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
+			v.sweep(v.time(time.Now()), time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
 		}
 	}
 }

@@ -259,7 +259,7 @@ func TestThreeNodes(t *testing.T) {
 	var all []*client
 	for i, ahead := range []time.Duration{0, 2 * time.Hour, -2 * time.Hour} {
 		now := func() time.Time { return time.Now().Add(ahead) }
-		s, err := New(Config{Loops: 1, Now: now})
+		s, err := New(Config{Loops: 1})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,6 +20,8 @@ type service struct {
 
 	settingLimits atomic.Bool // a SetLimits command is in flight
 
+	buffered atomic.Int64 // bytes in its connections' buffers; see maxBuffered
+
 	legacy    atomic.Bool // see Server.SetLegacy
 	announcer announcer
 
@@ -39,11 +41,12 @@ func newService(srv *Server, s Service) *service {
 	v.legacy.Store(s.Legacy)
 	v.hub.init()
 	v.space = keyspace.New(seedOf(s.Name), s.Limits, keyspace.Hooks{
-		Publish: v.hub.publish,
-		Ready:   v.ready,
-		Full:    v.full,
-		Loaded:  v.loaded,
-		Popped:  v.popped,
+		Publish:  v.hub.publish,
+		Ready:    v.ready,
+		Full:     v.full,
+		Loaded:   v.loaded,
+		Popped:   v.popped,
+		Panicked: func(err error) { srv.cfg.Log.Error("a command failed because of a bug", "service", s.Name, "err", err) },
 	})
 	return v
 }
@@ -64,13 +67,16 @@ func (v *service) full(keys, bytes int64, refused bool) {
 	}
 }
 
-// clock returns the current time in Unix ms by the leader's clock, which decides key expiry.
-func (l *loop) clock(v *service) int64 {
+// time returns the keyspace's time in ms, which decides key expiry.
+func (v *service) time(at time.Time) int64 {
 	if v.log == nil {
-		return l.now
+		return at.UnixMilli()
 	}
-	return l.now + v.log.Ahead()
+	return v.log.Time(at)
 }
+
+// clock returns v's time at the start of this iteration.
+func (l *loop) clock(v *service) int64 { return v.time(l.now) }
 
 // submit executes an internal command, through the log if there is one. The caller must not hold
 // the keyspace's lock. done may be called from any goroutine, also before submit returns.
@@ -80,7 +86,7 @@ func (v *service) submit(db int, proto resp.Version, args [][]byte, done func(er
 		return
 	}
 	v.space.Lock()
-	v.space.Execute(keyspace.Lookup(args[0]), &keyspace.Call{Args: args, DB: db, Proto: proto, Now: v.srv.cfg.Now().UnixMilli()})
+	v.space.Execute(keyspace.Lookup(args[0]), &keyspace.Call{Args: args, DB: db, Proto: proto, Now: time.Now().UnixMilli()})
 	v.space.Unlock()
 	done(nil)
 }

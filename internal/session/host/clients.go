@@ -25,10 +25,16 @@ func guests(snap *store.Snapshot) map[string]session.Guest {
 	return all
 }
 
-// legacy reports whether another node with a replica lacks commands that this one has.
-func (h *Host) legacy(snap *store.Snapshot, incarnations *holdfast.Incarnations) bool {
+// The values of holdfast.SessionLevel that added commands.
+const (
+	queueLevel = 1
+	skewLevel  = 2
+)
+
+// lacks reports whether another node with a replica, running or not, is below level.
+func (h *Host) lacks(level int, snap *store.Snapshot, incarnations *holdfast.Incarnations) bool {
 	for id := range incarnations.ByNode {
-		if n, ok := snap.Nodes.Get(id); ok && id != h.cfg.Node && n.SessionLevel < holdfast.SessionLevel {
+		if n, ok := snap.Nodes.Get(id); ok && id != h.cfg.Node && n.SessionLevel < level {
 			return true
 		}
 	}
@@ -37,7 +43,7 @@ func (h *Host) legacy(snap *store.Snapshot, incarnations *holdfast.Incarnations)
 
 // followPeers tells the server what the cluster state says about the other replicas of s.
 func (h *Host) followPeers(snap *store.Snapshot, s *space, incarnations *holdfast.Incarnations) {
-	h.server.SetLegacy(s.name(), h.legacy(snap, incarnations))
+	h.server.SetLegacy(s.name(), h.lacks(queueLevel, snap, incarnations))
 	if s.group.Leads() {
 		h.server.Suspect(s.name(), func(node string) bool { return incarnations.ByNode[node] == 0 || snap.NodeStatus(node).Dead() })
 	}

@@ -199,7 +199,7 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 	for key, s := range snap.Keyspaces.All("") {
 		wanted[s.ID] = true
 		want := cmp.Or(snap.SessionsOf(key), &holdfast.Sessions{})
-		limits := keyspace.Limits{Keys: want.MaxKeys, Bytes: want.MaxBytes, Key: int(want.MaxKey), Value: int(want.MaxValue)}
+		limits := Limits(snap, want)
 		h.mu.Lock()
 		open := h.spaces[s.ID]
 		h.mu.Unlock()
@@ -236,6 +236,18 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 	return errors.Join(errs...)
 }
 
+// Limits returns the limits of a keyspace. Without max_bytes it may use a quarter of the memory of
+// the smallest node that stores sessions, so that one app cannot get the process killed.
+func Limits(snap *store.Snapshot, want *holdfast.Sessions) keyspace.Limits {
+	var least int64
+	for _, id := range snap.SessionHosts() {
+		if n, ok := snap.Nodes.Get(id); ok && n.MemBytes > 0 && (least == 0 || n.MemBytes < least) {
+			least = n.MemBytes
+		}
+	}
+	return keyspace.Limits{Keys: want.MaxKeys, Bytes: cmp.Or(want.MaxBytes, least/4), Key: int(want.MaxKey), Value: int(want.MaxValue)}
+}
+
 // passwords yields the passwords of all keyspaces in the session store.
 func passwords(snap *store.Snapshot) iter.Seq[string] {
 	return func(yield func(string) bool) {
@@ -264,8 +276,12 @@ func (h *Host) start(s *holdfast.Keyspace, limits keyspace.Limits, staleOK bool,
 		}
 	}
 	cfg.Transport = transport{h.link, opened.route}
+	cfg.FixedSkew = func() bool {
+		snap := h.cfg.State.Snapshot()
+		return h.lacks(skewLevel, snap, incarnationsOf(snap, s))
+	}
 	svc := session.Service{
-		Name: opened.name(), Passwords: []string{s.Password}, Limits: limits, StaleOK: staleOK, Legacy: h.legacy(h.cfg.State.Snapshot(), incarnations),
+		Name: opened.name(), Passwords: []string{s.Password}, Limits: limits, StaleOK: staleOK, Legacy: h.lacks(queueLevel, h.cfg.State.Snapshot(), incarnations),
 	}
 	err := h.server.Open(svc, func(keys *keyspace.Space) (log session.Log, err error) {
 		opened.keys, cfg.Space = keys, keys

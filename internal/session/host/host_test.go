@@ -674,3 +674,16 @@ func FuzzFrame(f *testing.F) {
 		}
 	})
 }
+
+// A node that is down counts, and a node of level 1 keeps the commands of that level available.
+func TestLacksLevel(t *testing.T) {
+	v, h := newTestCluster(t), &Host{cfg: Config{Node: "n1"}}
+	incarnations := &holdfast.Incarnations{ByNode: map[string]uint64{"n1": 1, "n2": 2}}
+	for level, want := range map[int][2]bool{0: {true, true}, 1: {false, true}, holdfast.SessionLevel: {false, false}} {
+		v.put(&holdfast.Node{ID: "n2", Name: "n2", SessionLevel: level})
+		snap := v.state.Snapshot()
+		if got := [2]bool{h.lacks(queueLevel, snap, incarnations), h.lacks(skewLevel, snap, incarnations)}; got != want {
+			t.Errorf("level %d lacks queues and skew: %v, want %v", level, got, want)
+		}
+	}
+}

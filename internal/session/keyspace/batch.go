@@ -152,12 +152,18 @@ func (s *Space) Apply(batch []byte, reply func([]byte)) (Outcome, error) {
 	}
 	c := &s.call
 	var err error
+	work := 0
 	for in := batch[batchHead:]; len(in) > 0; {
 		if in, err = c.decode(in); err != nil {
 			return 0, err
 		}
 		c.Now, c.Out = now, c.Out[:0]
-		s.dispatch(c)
+		if s.work = 0; work > 2*maxWork {
+			c.fail(errBatchWork)
+		} else {
+			s.dispatch(c)
+		}
+		work += min(s.work, maxWork) // the excess may differ between replicas
 		if reply != nil {
 			reply(c.Out)
 		}
@@ -242,8 +248,11 @@ func (c *Call) exec() {
 	sub.Out = c.Out
 	for in := queue; len(in) > 0; {
 		in, _ = sub.decode(in)
-		sub.Legacy = c.Legacy
-		c.s.dispatch(&sub)
+		if sub.Legacy = c.Legacy; c.s.work > maxWork {
+			sub.fail(errWork)
+		} else {
+			c.s.dispatch(&sub)
+		}
 	}
 	c.Out = sub.Out
 }

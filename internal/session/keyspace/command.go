@@ -41,6 +41,7 @@ type Call struct {
 	cmd *Command
 	db  *db
 
+	replyAt      int      // where its reply begins in Out
 	ignoreLimits bool     // called by a script that has already written, which must not stop halfway
 	refused      bool     // the keyspace is full
 	wrote        bool     // this script has run a write command

@@ -60,6 +60,7 @@ func (c *Call) addFloat() {
 	by, ok := parseFloat(c.Args[2])
 	var n float64
 	if ok && p.rec != nil {
+		c.s.work += p.rec.size()
 		n, ok = parseFloat(p.rec.str())
 	}
 	if !ok {

@@ -109,7 +109,7 @@ func (c *Call) ttl(unit int64, absolute bool) {
 	case r.expiry() == 0:
 		c.int(-1)
 	case absolute:
-		c.int((r.expiry() + unit/2) / unit)
+		c.int((shift(r.expiry(), c.s.skew) + unit/2) / unit)
 	default:
 		c.int((r.expiry() - c.Now + unit/2) / unit)
 	}

@@ -132,7 +132,7 @@ func (c *Call) hsetNX() {
 }
 
 func (c *Call) field(h *hash, name []byte) {
-	if h != nil {
+	if h != nil && !c.exhausted() {
 		if i := h.find(name); i >= 0 {
 			c.Out = resp.AppendBulk(c.Out, h.values[i])
 			return
@@ -266,7 +266,9 @@ func (c *Call) haddFloat() {
 	if !ok {
 		return
 	}
-	n, ok := parseFloat(h.current(c.Args[2]))
+	old := h.current(c.Args[2])
+	c.s.work += len(old)
+	n, ok := parseFloat(old)
 	if !ok {
 		c.fail("ERR hash value is not a float")
 		return

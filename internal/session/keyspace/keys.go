@@ -25,6 +25,7 @@ var serverCommands = []Command{
 	{Name: "FLUSHALL", Arity: -1, Write: true, run: (*Call).flushAll},
 	{Name: "HOLDFAST.NOTIFY", Arity: 2, Write: true, Internal: true, run: (*Call).setEvents},
 	{Name: "HOLDFAST.LIMITS", Arity: 5, Write: true, Internal: true, run: (*Call).setLimits},
+	{Name: "HOLDFAST.SKEW", Arity: 2, Write: true, Internal: true, run: (*Call).setSkew},
 	{Name: "HOLDFAST.SWEEP", Arity: 3, Write: true, Internal: true, run: (*Call).sweep},
 }
 
@@ -145,6 +146,7 @@ func (c *Call) flushMode() bool {
 	if !ok {
 		c.fail(errSyntax)
 	}
+	c.s.work += 4 * first // the next write allocates a database and a chunk
 	return ok
 }
 

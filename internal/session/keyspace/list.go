@@ -219,7 +219,12 @@ func (c *Call) ltrim() {
 	}
 	if l != nil {
 		before := l.weight()
-		l.reset(l.items(from, to))
+		for l.len() > to {
+			l.pop(false)
+		}
+		for range from {
+			l.pop(true)
+		}
 		c.changed(p, c.Args[1], l, before, onList, "ltrim")
 	}
 	c.ok()
@@ -247,6 +252,7 @@ func (c *Call) lrem() {
 		limit = -limit
 	}
 	items = slices.DeleteFunc(items, func(s string) bool {
+		c.s.visit(min(len(s), len(c.Args[3])))
 		gone := s == string(c.Args[3]) && (limit == 0 || n < limit)
 		if gone {
 			n++
@@ -387,6 +393,7 @@ func (c *Call) lpos() {
 	var found []int
 	skip := max(o.rank, -o.rank) - 1
 	for n := 0; l != nil && n < l.len() && (o.maxLen == 0 || int64(n) < o.maxLen) && (o.count == 0 || int64(len(found)) < max(o.count, 1)); n++ {
+		c.s.visit(len(c.Args[2]))
 		if i := atEnd(o.rank > 0, n, l.len()-1-n); *l.at(i) == string(c.Args[2]) {
 			if skip--; skip < 0 {
 				found = append(found, i)

@@ -72,14 +72,14 @@ func (c *Call) setEvents() {
 
 // notify publishes an event if its class is enabled.
 func (s *Space) notify(db int, class events, event string, key []byte) {
-	if s.events&class == 0 || s.hooks.Publish == nil {
+	if s.events&class == 0 {
 		return
 	}
 	if s.events&onKeyspace != 0 {
 		channel := append([]byte("__keyspace@"+strconv.Itoa(db)+"__:"), key...)
-		s.hooks.Publish(channel, []byte(event), false)
+		s.publish(Channel, channel, []byte(event))
 	}
 	if s.events&onKeyevent != 0 {
-		s.hooks.Publish([]byte("__keyevent@"+strconv.Itoa(db)+"__:"+event), key, false)
+		s.publish(Channel, []byte("__keyevent@"+strconv.Itoa(db)+"__:"+event), key)
 	}
 }

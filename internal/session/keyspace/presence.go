@@ -122,6 +122,7 @@ func (s *Space) Topics(kind TopicKind) (names []string) {
 	for _, p := range s.present {
 		names = slices.AppendSeq(names, maps.Keys(p.clients[kind]))
 	}
+	s.work += len(names) * 16 * elementWork
 	slices.Sort(names)
 	return slices.Compact(names)
 }
@@ -135,21 +136,36 @@ func (s *Space) subscribers(kind TopicKind, channel []byte) (n int) {
 
 // publish runs on every replica, and delivers a message to that node's subscribers.
 func (c *Call) publish(kind TopicKind) {
-	channel, n := c.Args[1], 0
-	if c.s.hooks.Publish != nil {
-		n = c.s.hooks.Publish(channel, c.Args[2], kind == ShardChannel)
+	all, here := c.s.publish(kind, c.Args[1], c.Args[2])
+	switch {
+	case c.s.work > maxWork:
+		c.fail(errWork)
+	case c.Legacy:
+		c.int(int64(here))
+	default:
+		c.int(int64(all))
 	}
-	if !c.Legacy {
-		n = c.s.subscribers(kind, channel)
-		for _, p := range c.s.present {
-			for pattern, clients := range p.clients[Pattern] {
-				if kind == Channel && Glob(pattern, string(channel)) {
-					n += clients
-				}
+}
+
+// publish delivers a message, unless that exceeds maxWork. It returns the number of subscribers on
+// all nodes and on this one.
+func (s *Space) publish(kind TopicKind, channel, message []byte) (all, here int) {
+	all = s.subscribers(kind, channel)
+	for _, p := range s.present {
+		for pattern, clients := range p.clients[Pattern] {
+			if kind != Channel || s.work > maxWork {
+				break
+			}
+			if s.visit(0); glob(bytesOf(pattern), channel, &s.work) {
+				all += clients
+				s.work += len(pattern) + len(channel) + len(message) // it is encoded for each pattern
 			}
 		}
 	}
-	c.int(int64(n))
+	if s.work += all * elementWork; s.work <= maxWork && s.hooks.Publish != nil {
+		here = s.hooks.Publish(channel, message, kind == ShardChannel)
+	}
+	return all, here
 }
 
 func (c *Call) pubsub() {
@@ -159,7 +175,7 @@ func (c *Call) pubsub() {
 	}
 	switch {
 	case is(sub, "CHANNELS") && len(args) <= 1:
-		names := slices.DeleteFunc(c.s.Topics(kind), func(name string) bool { return len(args) == 1 && !Glob(string(args[0]), name) })
+		names := slices.DeleteFunc(c.s.Topics(kind), func(name string) bool { return len(args) == 1 && !glob(args[0], bytesOf(name), &c.s.work) })
 		c.array(len(names))
 		for _, name := range names {
 			c.bulk(bytesOf(name))

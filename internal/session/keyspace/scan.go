@@ -66,10 +66,11 @@ func (c *Call) scan() {
 		return
 	}
 	var found [][]byte
+	c.s.work += shards
 	next := uint64(0)
 	if c.db != nil {
 		next = c.s.walk(c.db, cursor, f.count, func(_ ref, r record) int64 {
-			if !expired(r, c.Now) && (f.match == nil || glob(f.match, r.key())) &&
+			if c.s.visit(0); !expired(r, c.Now) && (f.match == nil || glob(f.match, r.key(), &c.s.work)) &&
 				(f.kind == nil || kindNames[r.kind()] == string(f.kind)) {
 				found = append(found, r.key())
 			}
@@ -118,9 +119,10 @@ func (s *Space) walk(d *db, cursor uint64, count int64, f func(ref, record) int6
 
 func (c *Call) keysLike() {
 	var found [][]byte
+	c.s.work += shards
 	if c.db != nil {
 		c.s.walk(c.db, 0, 1<<62, func(_ ref, r record) int64 {
-			if !expired(r, c.Now) && glob(c.Args[1], r.key()) {
+			if c.s.visit(0); !expired(r, c.Now) && glob(c.Args[1], r.key(), &c.s.work) {
 				found = append(found, r.key())
 			}
 			return 1
@@ -137,7 +139,7 @@ func (c *Call) randomKey() {
 	if c.db != nil {
 		at := uint64(c.Now) * 0x9e3779b97f4a7c15 >> (64 - shardBits - 32)
 		look := func(_ ref, r record) int64 {
-			if !expired(r, c.Now) {
+			if c.s.visit(0); !expired(r, c.Now) {
 				key = r.key()
 			}
 			return 1
@@ -166,7 +168,7 @@ func (c *Call) scanObject(k kind) {
 	}
 	var parts [][]byte
 	add := func(key string, value []byte) {
-		if f.match != nil && !glob(f.match, bytesOf(key)) {
+		if c.s.visit(0); f.match != nil && !glob(f.match, bytesOf(key), &c.s.work) {
 			return
 		}
 		parts = append(parts, bytesOf(key))
@@ -191,17 +193,24 @@ type scannable interface {
 }
 
 // glob reports whether text matches a Redis glob pattern. It supports *, ?, [a-z], [^a] and \
-// escapes.
-func glob(pattern, text []byte) bool {
+// escapes. It adds to work, and reports false once that exceeds maxWork, because backtracking takes
+// quadratic time.
+func glob(pattern, text []byte, work *int) bool {
+	steps := -2 * min(len(text), 256) // an ordinary match costs no more than visiting the text
+	defer func() { *work += 1 + max(steps, 0) + len(text)/4 }()
 	star, mark := -1, 0 // backtracking point: positions in pattern and text after the last *
 	i, j := 0, 0
 	for j < len(text) {
+		if steps++; *work+max(steps, 0) > maxWork {
+			return false
+		}
 		if i < len(pattern) && pattern[i] == '*' {
 			star, mark = i+1, j
 			i++
 			continue
 		}
-		if n, ok := globOne(pattern[i:], text[j]); ok {
+		n, ok := globOne(pattern[i:], text[j])
+		if steps += max(n-1, 0); ok {
 			i, j = i+n, j+1
 			continue
 		}
@@ -213,6 +222,7 @@ func glob(pattern, text []byte) bool {
 	}
 	for i < len(pattern) && pattern[i] == '*' {
 		i++
+		steps++
 	}
 	return i == len(pattern)
 }
@@ -255,5 +265,11 @@ func globClass(pattern []byte, c byte) (int, bool) {
 	return min(i+1, len(pattern)), found != not
 }
 
-// Glob reports whether text matches pattern, with the syntax of KEYS.
-func Glob(pattern, text string) bool { return glob(bytesOf(pattern), bytesOf(text)) }
+// Matcher matches patterns with the syntax of KEYS. After as much work as a command may do, nothing
+// matches. The zero value is ready.
+type Matcher struct{ work int }
+
+// Match reports whether text matches pattern.
+func (m *Matcher) Match(pattern, text string) bool {
+	return glob(bytesOf(pattern), bytesOf(text), &m.work)
+}

@@ -27,18 +27,20 @@ var scriptCommands = []Command{
 
 // Limits of scripts.
 const (
-	maxSteps   = 5_000_000
-	maxScripts = 500
-	maxScript  = 1 << 20  // bytes per script
-	maxCached  = 16 << 20 // bytes of all cached scripts
-	maxReply   = 64 << 20 // bytes
-	perElement = 16       // bytes charged per array element of a reply
+	maxSteps    = 5_000_000
+	maxScripts  = 500
+	maxScript   = 1 << 20  // bytes per script
+	maxCached   = 16 << 20 // bytes of all cached scripts
+	maxCompiled = 2 << 20  // bytes of the scripts that stay compiled, which makes them far larger
+	maxReply    = 64 << 20 // bytes
+	perElement  = 16       // bytes charged per array element of a reply
 )
 
 // scripts is the script cache for EVALSHA, keyed by hex SHA-1.
 type scripts struct {
 	text     map[string]string
-	programs map[string]*lua.Program // the scripts compiled so far
+	programs map[string]*lua.Program // some of the scripts, compiled
+	compiled int                     // bytes of their text
 }
 
 func scriptHash(text string) string {
@@ -69,10 +71,15 @@ func (s *scripts) compile(hash string) (*lua.Program, error) {
 		return p, nil
 	}
 	p, err := lua.Compile(s.text[hash])
-	if err == nil {
-		s.programs[hash] = p
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	if s.compiled += len(s.text[hash]); s.compiled > maxCompiled {
+		clear(s.programs)
+		s.compiled = len(s.text[hash])
+	}
+	s.programs[hash] = p
+	return p, nil
 }
 
 func (c *Call) evalSHA() {
@@ -148,7 +155,9 @@ func (c *Call) eval(hash string) {
 	if !c.Legacy {
 		globals = append(globals, lua.Codecs()...)
 	}
-	out, err := program.Run(maxSteps, globals...)
+	out, steps, err := program.Run(maxSteps, globals...)
+	c.s.work += steps * stepWork
+	c.s.work += len(c.s.scripts.text[hash]) / 4 // for compiling it, although a replica may have done so before
 	switch {
 	case err != nil:
 		c.fail(scriptError(err, hash))
@@ -223,7 +232,9 @@ func (c *Call) luaCall(l *lua.Call, raise bool) []lua.Value {
 		}
 		sub.Args = append(sub.Args, b)
 	}
-	c.subcall(&sub)
+	if c.subcall(&sub); c.exhausted() {
+		l.Exhaust()
+	}
 	l.Touch(len(sub.Out))
 	v, _ := luaValue(sub.Out)
 	if raise && len(sub.Out) > 0 && sub.Out[0] == '-' {
@@ -252,9 +263,10 @@ func (c *Call) subcall(sub *Call) {
 	case len(sub.Args) == 0, c.Legacy && (cmd == nil || cmd.Internal || cmd.level1):
 		sub.fail(UnknownInScript)
 	case len(sub.Args) == 1 && is(sub.Args[0], "TIME"):
+		date := c.Now + c.s.skew
 		sub.array(2)
-		sub.bulk(strconv.AppendInt(nil, c.Now/1000, 10))
-		sub.bulk(strconv.AppendInt(nil, c.Now%1000*1000, 10))
+		sub.bulk(strconv.AppendInt(nil, date/1000, 10))
+		sub.bulk(strconv.AppendInt(nil, date%1000*1000, 10))
 	case cmd == nil || cmd.Internal:
 		sub.fail(UnknownInScript + ": " + string(sub.Args[0]))
 	case cmd.script:

@@ -1,6 +1,10 @@
 package keyspace
 
-import "github.com/holdfast/holdfast/internal/session/resp"
+import (
+	"slices"
+
+	"github.com/holdfast/holdfast/internal/session/resp"
+)
 
 var setCommands = []Command{
 	{Name: "SADD", Arity: -3, First: 1, Write: true, grows: true, run: (*Call).sadd},
@@ -145,12 +149,16 @@ func (c *Call) spop() {
 	}
 }
 
-// Membership predicates for SINTER, SUNION and SDIFF.
-func inAll(in, of int, _ bool) bool      { return in == of }
-func inAny(in, _ int, _ bool) bool       { return in > 0 }
-func inFirst(in, _ int, first bool) bool { return first && in == 1 }
+// combination is SINTER, SUNION or SDIFF.
+type combination int
 
-func (c *Call) combine(wanted func(in, of int, first bool) bool) {
+const (
+	inAll combination = iota
+	inAny
+	inFirst
+)
+
+func (c *Call) combine(how combination) {
 	var all []*set
 	for _, key := range c.Args[1:] {
 		v, _, ok := objectAt[*set](c, key, setKind)
@@ -162,16 +170,23 @@ func (c *Call) combine(wanted func(in, of int, first bool) bool) {
 		}
 		all = append(all, v)
 	}
+	sources, filters := all[:1], all[1:]
+	if how == inAny {
+		sources, filters = all, nil
+	}
+	const lookupWork = 4 * elementWork
 	var result dict[struct{}]
-	for _, v := range all {
+	for _, v := range sources {
 		for _, member := range v.keys {
-			in := 0
-			for _, other := range all {
-				if other.find(bytesOf(member)) >= 0 {
-					in++
-				}
+			work := lookupWork + len(member)/bytesPerWork
+			excludes := func(other *set) bool {
+				c.s.work += work
+				return c.exhausted() || other.find(bytesOf(member)) >= 0 != (how == inAll)
 			}
-			if wanted(in, len(all), v == all[0]) {
+			if c.s.work += work; c.exhausted() {
+				return
+			}
+			if !slices.ContainsFunc(filters, excludes) {
 				result.put(bytesOf(member), struct{}{})
 			}
 		}

@@ -54,7 +54,7 @@ func (c *Call) deadline(n, unit int64, absolute bool) (int64, bool) {
 	}
 	n *= unit
 	if absolute {
-		return n, true
+		return shift(n, -c.s.skew), true
 	}
 	if n > math.MaxInt64-c.Now {
 		return 0, false

@@ -91,8 +91,9 @@ func (s *Space) saveHead() []byte {
 }
 
 // tailLayout is the version of the tail frame. Version 2 has only the limits, if they are set.
-// Version 3 always has them, followed by whether they are set, and the announcements.
-const tailLayout = 3
+// Version 3 always has them, followed by whether they are set, and the announcements. Version 4
+// adds the skew.
+const tailLayout = 4
 
 func (s *Space) saveTail() []byte {
 	var b saver
@@ -104,6 +105,7 @@ func (s *Space) saveTail() []byte {
 		b.uint(uint64(n))
 	}
 	s.savePresence(&b)
+	b.uint(uint64(s.skew))
 	return b
 }
 
@@ -211,7 +213,7 @@ func (s *Space) Load(from io.Reader) error {
 		s.snap.abort()
 	}
 	s.dbs, s.slab, s.heap, s.keys, s.snap, s.origins = [Databases]*db{}, slab{prefaulter: s.slab.prefaulter}, objects{}, 0, nil, nil
-	s.limitsSet = false
+	s.limitsSet, s.skew = false, 0
 	clear(s.present)
 	if err := s.load(from); err != nil {
 		return fmt.Errorf("load snapshot: %w", err)
@@ -323,6 +325,9 @@ func (s *Space) loadTail(from io.Reader) error {
 	}
 	if layout >= 3 {
 		s.loadPresence(l)
+	}
+	if layout >= 4 {
+		s.skew = int64(l.uint())
 	}
 	if l.bad {
 		return errDamaged

@@ -31,10 +31,11 @@ type Limits struct {
 type Hooks struct {
 	// Publish delivers a message to this node's subscribers and returns their number. sharded is
 	// set for SPUBLISH.
-	Publish func(channel, message []byte, sharded bool) int
-	Ready   func(db int, key []byte)           // a list, sorted set or stream grew; blocked clients may retry
-	Full    func(keys, bytes int64, full bool) // over 90% of a limit is used, or (full) a write was refused
-	Loaded  func()                             // a snapshot has replaced all keys
+	Publish  func(channel, message []byte, sharded bool) int
+	Ready    func(db int, key []byte)           // a list, sorted set or stream grew; blocked clients may retry
+	Full     func(keys, bytes int64, full bool) // over 90% of a limit is used, or (full) a write was refused
+	Loaded   func()                             // a snapshot has replaced all keys
+	Panicked func(error)                        // a command has hit a bug, and has failed
 	// Popped receives the result of a PopCommand, and may keep it. reply is nil if there was nothing
 	// to pop. undo, if not nil, is the command that puts the element back.
 	Popped func(id string, reply []byte, undo [][]byte)
@@ -55,9 +56,12 @@ type Space struct {
 	reads     int64 // commands so far
 	writes    int64
 	clock     int64  // leader time of the last change, ms since 1970
+	skew      int64  // see Skew
 	change    uint32 // version of the last change
 	events    events // which keyspace events are published
 	warned    bool
+	work      int // of the current or last command; see maxWork
+	depth     int // commands that are running: scripts and transactions contain others
 
 	snap    *Snapshot
 	origins origins
@@ -214,6 +218,7 @@ func (s *Space) write(d *db, p *place, key []byte, k kind, n int) record {
 	if k == stringKind {
 		size += n
 	}
+	s.work += size / bytesPerWork
 	var expiry int64
 	fresh := p.rec == nil
 	if !fresh {
@@ -338,8 +343,7 @@ func (s *Space) Execute(cmd *Command, c *Call) {
 			return
 		}
 	}
-	c.db = s.db(c.DB, cmd.Write)
-	cmd.run(c)
+	s.run(c)
 }
 
 // room reports whether the limits allow a command to grow the keyspace. It calls Hooks.Full when a

@@ -97,7 +97,7 @@ func (c *Call) newID(s *stream, arg []byte) (id, bool) {
 		c.fail("ERR The stream has exhausted the last possible ID, unable to add more items")
 		return id{}, false
 	case string(arg) == "*":
-		if a := (id{ms: uint64(c.Now)}); s.last.less(a) {
+		if a := (id{ms: uint64(c.Now + c.s.skew)}); s.last.less(a) {
 			return a, true
 		}
 		return s.last.next(), true
@@ -291,14 +291,17 @@ func (c *Call) xdel() {
 	n := int64(0)
 	if s != nil {
 		before := s.weight()
+		from := len(s.entries)
 		for _, a := range ids {
-			if i := s.from(a); i < len(s.entries) && s.entries[i].id == a {
+			if i := s.from(a); i < len(s.entries) && s.entries[i].id == a && s.entries[i].fields != nil {
 				s.bytes -= s.entries[i].weight()
-				s.entries = slices.Delete(s.entries, i, i+1)
+				s.entries[i].fields, from = nil, min(from, i)
 				n++
 			}
 		}
 		if n > 0 {
+			c.s.work += len(s.entries) - from
+			s.entries = s.entries[:from+len(slices.DeleteFunc(s.entries[from:], func(e entry) bool { return e.fields == nil }))]
 			c.streamChanged(p, c.Args[1], s, before, "xdel")
 		}
 	}

@@ -267,6 +267,7 @@ func (c *Call) setRange() {
 		c.fail("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 		return
 	}
+	c.s.work += max(int(at)-len(old), 0)
 	whole := append(make([]byte, 0, max(len(old), int(at)+len(part))), old...)
 	whole = whole[:cap(whole)]
 	copy(whole[at:], part)
@@ -279,7 +280,7 @@ func (c *Call) setRange() {
 func (c *Call) mget() {
 	c.array(len(c.Args) - 1)
 	for _, key := range c.Args[1:] {
-		if r := c.get(key); r != nil && r.kind() == stringKind {
+		if r := c.get(key); r != nil && r.kind() == stringKind && !c.exhausted() {
 			c.bulk(r.str())
 		} else {
 			c.null()

@@ -90,7 +90,7 @@ func (c *Call) xread() {
 		c.array(full)
 	}
 	for i, part := range parts {
-		if len(part) == 0 {
+		if len(part) == 0 || c.exhausted() {
 			continue
 		}
 		if c.Proto < 3 {

@@ -84,7 +84,7 @@ var (
 
 func next(c *Call) []Value {
 	c.chargeRead(c.Arg(1))
-	key, value, ok := c.Table(0).next(c.Arg(1))
+	key, value, ok := c.Table(0).next(c.Run, c.Arg(1))
 	if !ok {
 		c.Fail("invalid key to 'next'")
 	}

@@ -80,7 +80,9 @@ type scope struct {
 	names  []*local // visible variables, innermost last
 	body   *body
 	up     []upvalue
-	depth  int // nesting depth
+	depth  int  // nesting depth
+	nodes  int  // syntax nodes that no step pays for yet; see weigh
+	looked *int // variables that the script's lookups have examined
 }
 
 type local struct {
@@ -98,6 +100,9 @@ type upvalue struct {
 
 // maxNested limits syntactic nesting.
 const maxNested = 200
+
+// maxLooked limits the time spent on resolving names, which is quadratic.
+const maxLooked = 50_000_000
 
 // errSyntax is a compile error and its line.
 type errSyntax struct {
@@ -126,7 +131,7 @@ func Compile(text string) (p *Program, err error) {
 			p, err = nil, bad
 		}
 	}()
-	main := &scope{body: &body{variadic: true}, up: []upvalue{{name: globals}}}
+	main := &scope{body: &body{variadic: true}, up: []upvalue{{name: globals}}, looked: new(int)}
 	main.body.block = main.block(chunk)
 	return &Program{main.body}, nil
 }
@@ -147,14 +152,32 @@ func (s *scope) within(line int, compile func()) {
 	if s.depth++; s.depth > maxNested {
 		panic(errSyntax{line, "chunk has too many syntax levels"})
 	}
+	if *s.looked > maxLooked {
+		panic(errSyntax{line, "chunk has too many variables"})
+	}
 	seen := len(s.names)
 	compile()
 	s.names = s.names[:seen]
 	s.depth--
 }
 
+// weigh runs compile for one syntax node, and returns the steps that the node costs for its size.
+// A small node is free, and counts toward the size of its parent.
+func (s *scope) weigh(compile func()) (steps int) {
+	const small = 32
+	outer := s.nodes
+	s.nodes = 1
+	if compile(); s.nodes < small {
+		s.nodes += outer
+		return 0
+	}
+	steps, s.nodes = s.nodes/4, outer
+	return steps
+}
+
 // local returns the variable of that name in this function, or nil.
 func (s *scope) local(name string) *local {
+	*s.looked += len(s.names)
 	for i := len(s.names) - 1; i >= 0; i-- {
 		if s.names[i].name == name {
 			return s.names[i]
@@ -165,6 +188,7 @@ func (s *scope) local(name string) *local {
 
 // upvalue returns the upvalue index of an enclosing function's variable, or -1.
 func (s *scope) upvalue(name string) int {
+	*s.looked += len(s.up) + 1
 	for i, u := range s.up {
 		if u.name == name {
 			return i
@@ -192,7 +216,7 @@ func (s *scope) function(e *ast.FunctionExpr, self bool) expr {
 	if self {
 		params = append([]string{"self"}, params...)
 	}
-	inner := &scope{parent: s, body: &body{params: len(params), variadic: e.ParList.HasVargs}, depth: s.depth}
+	inner := &scope{parent: s, body: &body{params: len(params), variadic: e.ParList.HasVargs}, depth: s.depth, looked: s.looked}
 	for _, name := range params {
 		inner.declare(name)
 	}

@@ -8,9 +8,21 @@ import (
 	"github.com/yuin/gopher-lua/ast"
 )
 
-func (s *scope) expr(e ast.Expr) (out expr) {
-	s.within(e.Line(), func() { out = s.one(e) })
-	return out
+func (s *scope) expr(e ast.Expr) expr { return nested(s, e, s.one) }
+
+// nested compiles e one level deeper. All recursion of expressions must pass through it.
+func nested[T any, F ~func(*frame) T](s *scope, e ast.Expr, compile func(ast.Expr) F) F {
+	var out F
+	steps := s.weigh(func() { s.within(e.Line(), func() { out = compile(e) }) })
+	return charged(out, steps)
+}
+
+// charged returns run with a cost in steps.
+func charged[T any, F ~func(*frame) T](run F, steps int) F {
+	if steps == 0 {
+		return run
+	}
+	return func(f *frame) T { f.use(steps); return run(f) }
 }
 
 // one compiles a single-valued expression.
@@ -166,7 +178,7 @@ func (s *scope) list(all []ast.Expr) many {
 			return out
 		}
 	}
-	rest := s.many(last)
+	rest := nested(s, last, s.many)
 	if len(first) == 0 {
 		return rest
 	}

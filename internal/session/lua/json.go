@@ -175,7 +175,7 @@ func (d *jsonDecoder) value(depth int) Value {
 		return null{}
 	}
 	rest := strings.TrimLeft(d.in, "0123456789+-.eE")
-	n, ok := parseNumber(d.in[:len(d.in)-len(rest)])
+	n, ok := d.parseNumber(d.in[:len(d.in)-len(rest)])
 	d.expect(ok, "value")
 	d.in = rest
 	return n

@@ -3,7 +3,8 @@
 // inputs, so it is the same on every replica.
 //
 // One step budget limits both time and memory. Every operation costs a step, as do every few bytes
-// allocated or read.
+// allocated or read. Nesting is limited in the source (maxNested), in calls (maxDepth), in patterns
+// and in encoded data, because a Go stack overflow cannot be recovered.
 //
 //	Compile ─► Program, one Go closure per syntax node ─► Run
 //
@@ -67,8 +68,8 @@ type Global struct {
 }
 
 // Run runs p with a budget of steps and with globals added to the standard ones, and returns the
-// script's results. Errors are *Error or ErrSteps.
-func (p *Program) Run(steps int, globals ...Global) (out []Value, err error) {
+// script's results and the steps that it used. Errors are *Error or ErrSteps.
+func (p *Program) Run(steps int, globals ...Global) (out []Value, used int, err error) {
 	r := &Run{steps: steps, strings: &Table{base: stringLibrary}}
 	all := &Table{base: baseLibrary}
 	all.Set("_G", all)
@@ -79,7 +80,7 @@ func (p *Program) Run(steps int, globals ...Global) (out []Value, err error) {
 		all.Set(g.Name, g.Value)
 	}
 	err = r.try(func() { out = r.call(&Function{body: p.main, up: []*cell{{all}}}, nil, 0) })
-	return out, err
+	return out, steps - max(r.steps, 0), err
 }
 
 // try calls f and returns the error that it raised, if any.
@@ -114,12 +115,11 @@ func (r *Run) use(steps int) {
 // Touch deducts the cost of allocating or reading n bytes. Call it before doing so.
 func (r *Run) Touch(n int) { r.use(n/bytesPerStep + 1) }
 
+// Exhaust ends the script with ErrSteps.
+func (r *Run) Exhaust() { r.use(r.steps + 1) }
+
 // chargeRead deducts the cost of hashing, comparing or reading a string. Other values are free.
-func (r *Run) chargeRead(v Value) {
-	if text, ok := v.(string); ok {
-		r.use(len(text) / bytesPerStep)
-	}
-}
+func (r *Run) chargeRead(v Value) { r.use(sizeOf(v) / bytesPerStep) }
 
 // Raise raises v as a Lua error.
 func (r *Run) Raise(v Value) { panic(&Error{v}) }
@@ -145,7 +145,7 @@ func (r *Run) failAt(line int, format string, args ...any) {
 
 // call calls f. line is the caller's line, or 0 for a Go caller.
 func (r *Run) call(f *Function, args []Value, line int) []Value {
-	if r.use(2); len(r.lines) >= maxDepth {
+	if r.use(2 + len(args)/8); len(r.lines) >= maxDepth {
 		r.failAt(line, "stack overflow")
 	}
 	r.lines = append(r.lines, line)

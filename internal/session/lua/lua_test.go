@@ -14,7 +14,7 @@ func run(text string, steps int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	out, err := p.Run(steps, Codecs()...)
+	out, _, err := p.Run(steps, Codecs()...)
 	var parts []string
 	for _, v := range out {
 		parts = append(parts, (&Run{steps: 1e9, strings: &Table{}}).text(v))
@@ -124,7 +124,7 @@ func FuzzCodecs(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if out, err := p.Run(1e5, append(Codecs(), Global{"input", in})...); err == nil && !json.Valid([]byte(out[0].(string))) {
+			if out, _, err := p.Run(1e5, append(Codecs(), Global{"input", in})...); err == nil && !json.Valid([]byte(out[0].(string))) {
 				t.Errorf("%s: %q", decode, out[0])
 			}
 		}
@@ -138,7 +138,7 @@ func BenchmarkRun(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := p.Run(1e6, Global{"KEYS", NewTable("abc")}); err != nil {
+		if _, _, err := p.Run(1e6, Global{"KEYS", NewTable("abc")}); err != nil {
 			b.Fatal(err)
 		}
 	}

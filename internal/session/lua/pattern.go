@@ -39,13 +39,18 @@ type set [4]uint64
 func (s *set) add(b byte)      { s[b/64] |= 1 << (b % 64) }
 func (s *set) has(b byte) bool { return s[b/64]&(1<<(b%64)) != 0 }
 
-func (s *set) addAll(has func(b byte) bool) {
-	for b := range 256 {
-		if has(byte(b)) {
-			s.add(byte(b))
+// classes holds the bytes that % and a byte stand for.
+var classes = func() (all [256]set) {
+	for letter := range 256 {
+		has := class(byte(letter))
+		for b := range 256 {
+			if has == nil && b == letter || has != nil && has(byte(b)) {
+				all[letter].add(byte(b))
+			}
 		}
 	}
-}
+	return all
+}()
 
 func within(b, from, to byte) bool { return from <= b && b <= to }
 
@@ -125,13 +130,12 @@ func (c *Call) patternOf(text string) *pattern {
 		default:
 			i = c.single(text, i, &it, p.captures, open)
 		}
-		p.items = append(p.items, it)
+		if p.items = append(p.items, it); len(p.items) > maxItems {
+			c.Fail("pattern too complex")
+		}
 	}
 	if len(open) > 0 {
 		c.Fail("unfinished capture")
-	}
-	if len(p.items) > maxItems {
-		c.Fail("pattern too complex")
 	}
 	return p
 }
@@ -183,8 +187,8 @@ func (c *Call) setOf(text string, i int) (*set, int) {
 	s := &set{}
 	switch text[i] {
 	case '.':
-		s.addAll(func(byte) bool { return true })
-		return s, i + 1
+		const all = ^uint64(0)
+		return &set{all, all, all, all}, i + 1
 	case '%':
 		return s, c.escaped(s, text, i)
 	case '[':
@@ -204,8 +208,11 @@ func (c *Call) setOf(text string, i int) (*set, int) {
 		case text[i] == '%':
 			i = c.escaped(s, text, i)
 		case i+2 < len(text) && text[i+1] == '-' && text[i+2] != ']':
-			from, to := text[i], text[i+2]
-			s.addAll(func(b byte) bool { return within(b, from, to) })
+			from, to := int(text[i]), int(text[i+2])
+			c.use(max(to-from, 0) / 32)
+			for b := from; b <= to; b++ {
+				s.add(byte(b))
+			}
 			i += 3
 		default:
 			s.add(text[i])
@@ -227,10 +234,8 @@ func (c *Call) escaped(s *set, text string, i int) int {
 	if i+1 >= len(text) {
 		c.Fail("malformed pattern (ends with '%%')")
 	}
-	if has := class(text[i+1]); has != nil {
-		s.addAll(has)
-	} else {
-		s.add(text[i+1])
+	for n, bits := range classes[text[i+1]] {
+		s[n] |= bits
 	}
 	return i + 2
 }

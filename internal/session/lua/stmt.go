@@ -7,7 +7,11 @@ import (
 func (s *scope) block(stmts []ast.Stmt) block {
 	b := make(block, 0, len(stmts))
 	for _, stmt := range stmts {
-		b = append(b, s.stmt(stmt))
+		var run func(*frame) flow
+		outer := s.nodes
+		steps := s.weigh(func() { run = s.stmt(stmt) })
+		s.nodes = outer // the step of a statement pays for a small one
+		b = append(b, charged(run, steps))
 	}
 	return b
 }
@@ -28,6 +32,7 @@ func (s *scope) declareAll(names []string) func(*frame, []Value) {
 		sets = append(sets, s.declare(name).set())
 	}
 	return func(f *frame, values []Value) {
+		f.use(len(sets) / 8)
 		for i, set := range sets {
 			set(f, at(values, i))
 		}
@@ -245,7 +250,9 @@ func (s *scope) assign(to []ast.Expr, values many) func(*frame) flow {
 
 // change compiles an assignment target. The result evaluates the target and returns a setter for
 // it.
-func (s *scope) change(e ast.Expr) func(*frame) func(Value) {
+func (s *scope) change(e ast.Expr) func(*frame) func(Value) { return nested(s, e, s.target) }
+
+func (s *scope) target(e ast.Expr) func(*frame) func(Value) {
 	switch e := e.(type) {
 	case *ast.IdentExpr:
 		if v := s.local(e.Value); v != nil {

@@ -104,7 +104,7 @@ func repeat(c *Call) []Value {
 		return []Value{""}
 	}
 	if n > c.steps*bytesPerStep/len(text) {
-		c.use(c.steps + 1)
+		c.Exhaust()
 	}
 	c.Touch(n * len(text))
 	return []Value{strings.Repeat(text, n)}
@@ -115,7 +115,7 @@ func search(c *Call, where bool) []Value {
 	text, pattern := c.String(0), c.String(1)
 	at := min(from(max(c.Int(2, 1), -len(text)-1), len(text)), len(text))
 	if where && (truth(c.Arg(3)) || !strings.ContainsAny(pattern, "^$*+?.([%-")) {
-		c.Touch(len(text) - at)
+		c.Touch((len(text)-at)*(1+len(pattern)/256) + len(pattern)) // a long pattern may be compared at each offset
 		i := strings.Index(text[at:], pattern)
 		if i < 0 {
 			return []Value{nil}
@@ -144,6 +144,7 @@ func gmatch(c *Call) []Value {
 		m.items = append([]item{{set: func() *set { s := &set{}; s.add('^'); return s }()}}, m.items...)
 	}
 	at := 0
+	c.Touch(16 * maxCaptures) // the iterator keeps the matcher
 	return []Value{NewFunction("gmatch", func(c *Call) []Value {
 		m.Call = c
 		i, j := m.find(at)

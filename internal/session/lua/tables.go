@@ -87,7 +87,7 @@ func largestKey(c *Call) []Value {
 // sorted implements table.sort. It is stable, so the result does not depend on the algorithm.
 func sorted(c *Call) []Value {
 	t := c.Table(0)
-	if slices.Contains(t.list, nil) {
+	if c.use(t.Len() / 4); slices.Contains(t.list, nil) {
 		c.Fail("attempt to compare nil with a value")
 	}
 	less := func(a, b Value) bool { return c.less(a, b, 0) }
@@ -95,7 +95,6 @@ func sorted(c *Call) []Value {
 		less = func(a, b Value) bool { return truth(at(c.apply(by, []Value{a, b}, 0, "a %s value"), 0)) }
 	}
 	all := slices.Clone(t.list)
-	c.use(len(all) / 4)
 	slices.SortStableFunc(all, func(a, b Value) int {
 		switch {
 		case less(a, b):

@@ -63,9 +63,18 @@ func (r *Run) numberOf(v Value) (float64, bool) {
 		return v, true
 	case string:
 		r.chargeRead(v)
-		return parseNumber(v)
+		return r.parseNumber(v)
 	}
 	return 0, false
+}
+
+// parseNumber is parseNumber with a cost for the numbers that may need long arithmetic.
+func (r *Run) parseNumber(text string) (float64, bool) {
+	n, ok := parseNumber(text)
+	if len(text) > 20 && ok || math.Abs(n) > 1e30 || n != 0 && math.Abs(n) < 1e-30 || n == 0 && ok && len(text) > 5 {
+		r.use(300)
+	}
+	return n, ok
 }
 
 // parseNumber reads a decimal number, or a hexadecimal integer.
@@ -105,6 +114,7 @@ type Table struct {
 	entries []entry
 	places  map[Value]int // indexes into entries; nil for small tables
 	removed int           // entries that have no value
+	keySize int           // bytes of the string keys in entries
 	meta    *Table
 	// base is a read-only table that supplies the keys that were never set. See own.
 	base *Table
@@ -217,12 +227,13 @@ func (t *Table) setListed(i int, value Value) {
 }
 
 // add appends an entry. Removed entries stay until there are many, so that a script can remove keys
-// while iterating.
+// while iterating. They stay longer next to long keys, which a sweep hashes again.
 func (t *Table) add(key, value Value) {
-	if t.removed > maxLinear && t.removed > len(t.entries)/2 {
+	if t.removed > maxLinear+t.keySize>>12 && t.removed > len(t.entries)/2 {
 		t.sweep()
 	}
 	t.entries = append(t.entries, entry{key, value})
+	t.keySize += sizeOf(key)
 	switch n := len(t.entries); {
 	case t.places != nil:
 		t.places[key] = n - 1
@@ -231,9 +242,17 @@ func (t *Table) add(key, value Value) {
 	}
 }
 
+func sizeOf(v Value) int {
+	text, _ := v.(string)
+	return len(text)
+}
+
 func (t *Table) sweep() {
 	t.entries = slices.DeleteFunc(t.entries, func(e entry) bool { return e.value == nil })
-	t.places, t.removed = nil, 0
+	t.places, t.removed, t.keySize = nil, 0, 0
+	for _, e := range t.entries {
+		t.keySize += sizeOf(e.key)
+	}
 	if len(t.entries) > maxLinear {
 		t.mark()
 	}
@@ -261,15 +280,18 @@ func (t *Table) own() {
 }
 
 // next returns the entry after key, or the first entry if key is nil. It reports false for an
-// unknown key.
-func (t *Table) next(key Value) (Value, Value, bool) {
+// unknown key. Skipping removed entries costs steps.
+func (t *Table) next(r *Run, key Value) (Value, Value, bool) {
 	t.own()
+	skipped := 0
+	defer func() { r.use(skipped / 16) }()
 	from := 0 // of the entries
 	if i, ok := index(key); key == nil || ok && i < len(t.list) {
 		for i++; i < len(t.list); i++ {
 			if t.list[i] != nil {
 				return float64(i + 1), t.list[i], true
 			}
+			skipped++
 		}
 	} else if from = t.find(key) + 1; from == 0 && !ok { // a missing integer key is assumed to have been removed from the list
 		return nil, nil, false
@@ -278,6 +300,7 @@ func (t *Table) next(key Value) (Value, Value, bool) {
 		if e.value != nil {
 			return e.key, e.value, true
 		}
+		skipped++
 	}
 	return nil, nil, true
 }

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"sync/atomic"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -42,16 +42,16 @@ const maxUncommitted = 2 * maxPending
 type core struct {
 	id    uint64
 	space *keyspace.Space
-	now   func() int64 // ms since 1970
+	clock *clock
 	rn    *raft.RawNode
 	mem   *raft.MemoryStorage
 	conf  *raftpb.ConfState
 
 	applied, appliedTerm uint64
 	leader, term         uint64
-	ahead                atomic.Int64 // ms that the leader's clock is ahead of this node's
-	logged               int64        // bytes applied since the last compaction
+	logged               int64 // bytes applied since the last compaction, and more for slow commands
 	tail                 tail
+	worked               int // see share
 
 	origin, sequence uint64
 	pending          []*proposal
@@ -91,7 +91,7 @@ type read struct {
 	since int
 }
 
-func newCore(id, origin uint64, space *keyspace.Space, mem *raft.MemoryStorage, now func() int64, log raft.Logger) (*core, error) {
+func newCore(id, origin uint64, space *keyspace.Space, mem *raft.MemoryStorage, clock *clock, log raft.Logger) (*core, error) {
 	_, conf, err := mem.InitialState()
 	if err != nil {
 		return nil, err
@@ -101,9 +101,12 @@ func newCore(id, origin uint64, space *keyspace.Space, mem *raft.MemoryStorage, 
 		return nil, err
 	}
 	c := &core{
-		id: id, origin: origin, space: space, mem: mem, now: now, conf: conf,
+		id: id, origin: origin, space: space, mem: mem, clock: clock, conf: conf,
 		applied: snap.GetMetadata().GetIndex(), appliedTerm: snap.GetMetadata().GetTerm(),
 	}
+	last, _ := c.spaceClock()
+	c.setTime(last)
+	clock.walls = map[uint64]reading{}
 	c.rn, err = raft.NewRawNode(&raft.Config{
 		ID: id, ElectionTick: electionTicks, HeartbeatTick: 1, Storage: mem, Applied: c.applied, AsyncStorageWrites: true,
 		MaxSizePerMsg: 1 << 20, MaxCommittedSizePerReady: 4 << 20, MaxInflightMsgs: 256, CheckQuorum: true, PreVote: true, Logger: log,
@@ -131,6 +134,7 @@ func (c *core) tick() {
 	c.partner, c.beating = raft.None, true
 	c.rn.Tick()
 	c.hurryElection()
+	c.steer()
 	if len(c.pending) > 0 && c.ticks >= c.repeatAt {
 		c.repeat()
 		c.scheduleRetry(2 * c.repeatAfter)
@@ -233,9 +237,12 @@ func (c *core) repeat() {
 	c.unproposed = nil
 }
 
-// step processes a message from this or another node. The leader stamps proposals with its time. A
+// step processes a message from this or another node. The leader stamps proposals with the time. A
 // message that raft rejects counts as lost in transit and is retried the same way.
 func (c *core) step(m *raftpb.Message) error {
+	if c.awaitsTime(m) {
+		return raft.ErrProposalDropped
+	}
 	if m.GetType() == raftpb.MsgProp && c.rn.BasicStatus().RaftState == raft.StateLeader {
 		for _, e := range m.GetEntries() {
 			if e.GetType() == raftpb.EntryNormal && len(e.GetData()) >= 8 {
@@ -250,17 +257,8 @@ func (c *core) step(m *raftpb.Message) error {
 		c.partner = m.GetFrom()
 	}
 	err := c.rn.Step(m)
-	if at := m.GetRejectHint(); at != 0 && carriesTime(m) && m.GetFrom() == c.rn.BasicStatus().Lead {
-		c.ahead.Store(int64(at) - c.now())
-	}
+	c.readClock(m)
 	return err
-}
-
-// carriesTime reports whether m is a message in which the leader sends its clock, in the otherwise
-// unused RejectHint. Older versions send none. A reader gets that time after all earlier replies,
-// so a key that had expired for them has also expired for the read.
-func carriesTime(m *raftpb.Message) bool {
-	return m.GetType() == raftpb.MsgHeartbeat || m.GetType() == raftpb.MsgReadIndexResp
 }
 
 // read calls done once the keyspace holds all previously acknowledged writes.
@@ -338,6 +336,7 @@ func (c *core) work() error {
 					return err
 				}
 				c.respond(m)
+				c.deriveTime()
 			default:
 				c.enqueue(m)
 			}
@@ -355,9 +354,6 @@ func (c *core) work() error {
 func (c *core) follow(leader uint64) {
 	changed := leader != c.leader && leader != raft.None
 	c.leader, c.term = leader, c.rn.BasicStatus().GetTerm()
-	if c.leads() {
-		c.ahead.Store(0)
-	}
 	if changed {
 		c.repeat()
 		c.queued, c.asking = append(c.asking, c.queued...), nil
@@ -370,7 +366,7 @@ func (c *core) respond(m *raftpb.Message) {
 		if r.GetTo() == c.id {
 			_ = c.step(r)
 		} else if !c.repeatsAck(m, r) {
-			c.send = append(c.send, r)
+			c.send = append(c.send, c.withClock(r))
 		}
 	}
 }
@@ -484,15 +480,19 @@ func (c *core) applyOne(e *raftpb.Entry) error {
 	mine := len(c.pending) > 0 && keyspace.IsNumbered(data, c.origin, c.pending[0].sequence)
 	var replies []byte
 	var ends []int
-	var keep func([]byte)
-	if mine && c.pending[0].done != nil {
-		keep = func(reply []byte) {
+	keep := mine && c.pending[0].done != nil
+	c.space.Lock()
+	_, err := c.space.Apply(data, func(reply []byte) {
+		if keep {
+			if len(replies) > maxReplies && len(reply) > len(errReplies) {
+				reply = []byte(errReplies)
+			}
 			replies = append(replies, reply...)
 			ends = append(ends, len(replies))
 		}
-	}
-	c.space.Lock()
-	_, err := c.space.Apply(data, keep)
+		c.logged += int64(c.space.Work() / 32) // a short entry can take long to replay
+		c.share()
+	})
 	c.space.Unlock()
 	if err != nil {
 		return err
@@ -501,6 +501,23 @@ func (c *core) applyOne(e *raftpb.Entry) error {
 		c.finish(split(replies, ends), nil)
 	}
 	return nil
+}
+
+// maxReplies limits the bytes of the replies to one batch. errReplies replaces the rest.
+const (
+	maxReplies = 256 << 20
+	errReplies = "-ERR the command was executed, but the replies to its pipeline are too long\r\n"
+)
+
+// share releases the keyspace's lock for a moment after much work. Those who wait for it also serve
+// other keyspaces.
+func (c *core) share() {
+	if c.worked += c.space.Work(); c.worked > 8*keyspace.TurnWork {
+		c.worked = 0
+		c.space.Unlock()
+		time.Sleep(time.Millisecond)
+		c.space.Lock()
+	}
 }
 
 func split(all []byte, ends []int) [][]byte {

@@ -41,14 +41,15 @@ type Transport interface {
 
 // Config of a Group.
 type Config struct {
-	ID           uint64          // this replica's nonzero Raft ID; a replica that lost its log needs a new one
-	Voters       []uint64        // voters of a new group; empty when joining
-	Dir          string          // log directory; if "", changes are acknowledged once a majority has them in memory
-	Space        *keyspace.Space // must be empty; owned by the group afterwards
-	Transport    Transport       // nil for a group of one
-	Tick         time.Duration   // default 100 ms; an election starts after 10 to 20 ticks
-	CompactBytes int64           // log bytes that trigger a snapshot, unless the state is larger; default 64 MiB
-	Now          func() time.Time
+	ID           uint64           // this replica's nonzero Raft ID; a replica that lost its log needs a new one
+	Voters       []uint64         // voters of a new group; empty when joining
+	Dir          string           // log directory; if "", changes are acknowledged once a majority has them in memory
+	Space        *keyspace.Space  // must be empty; owned by the group afterwards
+	Transport    Transport        // nil for a group of one
+	Tick         time.Duration    // default 100 ms; an election starts after 10 to 20 ticks
+	CompactBytes int64            // log bytes that trigger a snapshot, unless the state is larger; default 64 MiB
+	Now          func() time.Time // the wall clock; default time.Now
+	FixedSkew    func() bool      // reports whether a replica would ignore keyspace.SkewCommand; must not block; default false
 	Log          *slog.Logger
 
 	files   wal.Files
@@ -58,6 +59,7 @@ type Config struct {
 // Group is one node's replica of a keyspace. It is safe for concurrent use.
 type Group struct {
 	cfg        Config
+	began      time.Time
 	core       *core
 	disk       *disk
 	end        context.CancelFunc
@@ -93,17 +95,21 @@ func Start(cfg Config) (*Group, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
+	if cfg.FixedSkew == nil {
+		cfg.FixedSkew = func() bool { return false }
+	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	g := &Group{cfg: cfg, wake: make(chan struct{}, 1), batcher: batcher{timer: time.NewTimer(0)}}
+	g := &Group{cfg: cfg, began: time.Now(), wake: make(chan struct{}, 1), batcher: batcher{timer: time.NewTimer(0)}}
 	mem := raft.NewMemoryStorage()
 	logged, err := g.load(mem)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start session store replica: %w", err), g.disk.close())
 	}
-	now := func() int64 { return cfg.Now().UnixMilli() }
-	if g.core, err = newCore(cfg.ID, rand.Uint64(), cfg.Space, mem, now, raftLog{cfg.Log}); err != nil {
+	clock := &clock{wall: func() int64 { return cfg.Now().UnixMilli() }, monotonic: func() int64 { return time.Since(g.began).Milliseconds() }}
+	clock.fixedSkew = cfg.FixedSkew
+	if g.core, err = newCore(cfg.ID, rand.Uint64(), cfg.Space, mem, clock, raftLog{cfg.Log}); err != nil {
 		return nil, errors.Join(fmt.Errorf("start session store replica: %w", err), g.disk.close())
 	}
 	g.core.logged, g.core.tail.least = logged, g.leastTail()
@@ -433,8 +439,10 @@ func (g *Group) Leads() bool { return g.isLeader.Load() }
 // Others returns the minimum number of other replicas that have each acknowledged write.
 func (g *Group) Others() int { return int(g.others.Load()) }
 
-// Ahead returns how many ms the leader's clock is ahead of this node's.
-func (g *Group) Ahead() int64 { return g.core.ahead.Load() }
+// Time returns the group's time in ms at a moment that time.Now has returned.
+func (g *Group) Time(at time.Time) int64 {
+	return at.Sub(g.began).Milliseconds() + g.core.clock.offset.Load()
+}
 
 // Leader returns the replica that leads, 0 when none is known.
 func (g *Group) Leader() uint64 { return g.leader.Load() }

@@ -441,10 +441,11 @@ func TestTheUncommittedLogIsBoundedInBytes(t *testing.T) {
 	if err := mem.ApplySnapshot(&raftpb.Snapshot{Metadata: initialSnapshot([]uint64{1, 2})}); err != nil {
 		t.Fatal(err)
 	}
-	c, err := newCore(1, 1, keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), mem, func() int64 { return 1 }, raftLog{slog.New(slog.DiscardHandler)})
+	c, err := newCore(1, 1, keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), mem, &clock{wall: func() int64 { return 1 }, monotonic: func() int64 { return 1 }}, raftLog{slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
+	c.clock.known = true // as after an earlier leader; otherwise it would propose nothing before its first commit
 	answers := map[raftpb.MessageType]raftpb.MessageType{
 		raftpb.MsgPreVote: raftpb.MsgPreVoteResp, raftpb.MsgVote: raftpb.MsgVoteResp, raftpb.MsgHeartbeat: raftpb.MsgHeartbeatResp,
 	}

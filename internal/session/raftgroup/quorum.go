@@ -38,10 +38,8 @@ func (c *core) enqueue(m *raftpb.Message) {
 		return // it only confirms reads; if the partner fails, the next tick's heartbeats do that
 	case m.GetType() == raftpb.MsgReadIndex && m.GetFrom() == c.id:
 		m.LogTerm = new(c.rn.BasicStatus().GetTerm()) // otherwise unused; older versions send none
-	case carriesTime(m):
-		m.RejectHint = new(uint64(c.now()))
 	}
-	c.send = append(c.send, m)
+	c.send = append(c.send, c.withClock(m))
 }
 
 // mayApply reports whether m can commit entries. Applying them takes as long as their scripts run.

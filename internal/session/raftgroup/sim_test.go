@@ -105,7 +105,8 @@ func (s *simulation) start(n *simNode) {
 		err = r.fill(mem)
 	}
 	if err == nil {
-		now := func() int64 { return 1_000_000 + s.step + n.skew }
+		now := &clock{wall: func() int64 { return 1_000_000 + s.step + n.skew }, monotonic: func() int64 { return s.step }}
+		now.fixedSkew = func() bool { return false }
 		n.core, err = newCore(n.id, s.random.Uint64(), n.space, mem, now, raftLog{slog.New(slog.DiscardHandler)})
 	}
 	if err != nil {
