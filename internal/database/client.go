@@ -82,7 +82,7 @@ func decodeResponse(r io.Reader, o Orders) (syncResponse, error) {
 		return syncResponse{}, fmt.Errorf("read the database manager's status: %w", err)
 	}
 	st := &got.Status
-	for _, text := range []*string{(*string)(&st.State), &st.Detail, &st.Warning, &st.Backup.Error, &st.SystemID, &st.Version} {
+	for _, text := range []*string{(*string)(&st.State), &st.Detail, &st.Warning, &st.Risk, &st.Backup.Error, &st.SystemID, &st.Version} {
 		runes := slices.DeleteFunc([]rune(strings.ReplaceAll(*text, "\n", " ")), func(r rune) bool { return !unicode.IsPrint(r) })
 		*text = string(runes[:min(len(runes), maxText)])
 	}
@@ -95,15 +95,19 @@ const PeerPath = "/v1/peer/"
 
 var peers = &http.Transport{DisableCompression: true, DialContext: (&net.Dialer{Timeout: 2 * time.Second}).DialContext}
 
-// CallPeer posts body to the manager of another member. It returns an error unless the status is 200, and otherwise the caller
+// CallPeer posts body to a manager, without TLS. It returns an error unless the status is 200, and otherwise the caller
 // closes the response's body.
 func CallPeer(ctx context.Context, member netip.Addr, password, path string, body io.Reader) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+netip.AddrPortFrom(member, ManagerPort).String()+path, body)
+	return post(ctx, peers, "http", member, password, path, body)
+}
+
+func post(ctx context.Context, via *http.Transport, scheme string, member netip.Addr, password, path string, body io.Reader) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, scheme+"://"+netip.AddrPortFrom(member, ManagerPort).String()+path, body)
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Authorization", "Bearer "+token(password))
-	resp, err := peers.RoundTrip(req)
+	resp, err := via.RoundTrip(req)
 	if err != nil || resp.StatusCode == http.StatusOK {
 		return resp, err
 	}

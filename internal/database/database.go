@@ -128,7 +128,7 @@ type Engine interface {
 	Size() uint64
 
 	// Lead makes the server the primary, and monitors it until ctx is done. It reports MemberPrimary only once o.Sync is in
-	// effect and, unless it is empty, one of its members has the whole log.
+	// effect and, unless it is empty, one of its members has the whole log. If it cannot continue o.Timeline, it acts like Seal.
 	Lead(ctx context.Context, o Orders, m Monitor) error
 	// Follow makes the server a standby, by rewinding or cloning if necessary, and monitors it until ctx is done.
 	Follow(ctx context.Context, o Orders, m Monitor) error

@@ -75,7 +75,7 @@ func NewManager(cfg Config, engine Engine, state string, log *slog.Logger) *Mana
 // engine fails, it stops the server immediately and returns the error.
 func (m *Manager) Run(ctx context.Context, l net.Listener) error {
 	server := &http.Server{Handler: m, ReadTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 4 << 10}
-	go server.Serve(l) //nolint:errcheck // ends with Close
+	go server.Serve(acceptTLS(l, m.cfg.Password)) //nolint:errcheck // ends with Close
 	defer server.Close()
 	err := m.obey(ctx)
 	m.stopBackups()
@@ -100,6 +100,7 @@ func (m *Manager) obey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	m.publish(holdfast.MemberStatus{State: holdfast.MemberStarting, Epoch: seen}) // a restored cluster state may not know this epoch
 	var current Orders
 	var done chan error // nil while no task runs
 	cancel := func() {}

@@ -1,6 +1,7 @@
 package database
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -51,16 +52,19 @@ type Report struct {
 
 // Reason describes the status in one line.
 func (r Report) Reason() string {
-	if r.Status.Detail == "" {
-		return string(r.Status.State)
+	if detail := cmp.Or(r.Status.Detail, r.Status.Risk); detail != "" {
+		return string(r.Status.State) + ": " + detail
 	}
-	return string(r.Status.State) + ": " + r.Status.Detail
+	return string(r.Status.State)
 }
 
 // Events returns the types and messages of the events that the change from was to r calls for.
 func (r Report) Events(was holdfast.MemberStatus) (events []holdfast.Event) {
 	if warning := r.Status.Warning; warning != "" && warning != was.Warning {
 		events = append(events, holdfast.Event{Type: holdfast.DatabaseWarned, Message: warning})
+	}
+	if risk := r.Status.Risk; risk != "" && risk != was.Risk {
+		events = append(events, holdfast.Event{Type: holdfast.DatabaseWarned, Message: "this standby cannot take part in a failover: " + risk})
 	}
 	if failure := r.Status.Backup.Error; failure != "" && was.Backup.Error == "" {
 		events = append(events, holdfast.Event{Type: holdfast.DatabaseBackupFailed, Message: failure})
@@ -147,5 +151,5 @@ func (r Relay) sync(ctx context.Context, client *Client) (Report, error) {
 		return Report{}, context.Canceled
 	}
 	st, err := client.Sync(ctx, given.Password, given.Orders, r.Leased())
-	return Report{st, st.State == holdfast.MemberPrimary || st.State == holdfast.MemberStandby && given.Synchronous}, err
+	return Report{st, st.State == holdfast.MemberPrimary || st.State == holdfast.MemberStandby && given.Synchronous && st.Risk == ""}, err
 }

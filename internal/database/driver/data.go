@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
@@ -63,6 +65,11 @@ func (b *Base) statePath() string { return filepath.Join(b.StateDir, string(b.En
 
 // Save durably records the state of this database's data directory.
 func (b *Base) Save(s State) error {
+	if b.State.Step == Creating {
+		if err := b.syncAll(); err != nil {
+			return err
+		}
+	}
 	s.ID = b.ID
 	if err := database.SaveState(b.statePath(), s); err != nil {
 		return err
@@ -176,14 +183,21 @@ func (b *Base) Entries(dir string) ([]string, error) {
 	return names, err
 }
 
-// WriteData durably writes a file below the data directory.
+// WriteData atomically and durably replaces a file below the data directory. A running server never sees it with another owner.
 func (b *Base) WriteData(name, text string) error {
-	f, err := b.Data.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	tmp := filepath.Join(filepath.Dir(name), ".new-"+filepath.Base(name))
+	f, err := b.Data.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = f.WriteString(text)
-	return errors.Join(err, b.Own(b.Data, name), f.Sync(), f.Close(), b.SyncDir(filepath.Dir(name)))
+	if err := errors.Join(err, b.Own(b.Data, tmp), f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, b.Data.Remove(tmp))
+	}
+	if err := b.Data.Rename(tmp, name); err != nil {
+		return err
+	}
+	return b.SyncDir(filepath.Dir(name))
 }
 
 // SyncDir flushes a directory or file below the data directory.
@@ -193,6 +207,16 @@ func (b *Base) SyncDir(name string) error {
 		return err
 	}
 	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// syncAll flushes the data directory's file system. An image's entrypoint edits the configuration without flushing it, so a power
+// cut would leave a database that counts as created and cannot start.
+func (b *Base) syncAll() error {
+	dir, err := b.Data.Open(".")
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(dir.Fd())), dir.Close())
 }
 
 // LogLimit returns how much log a member may retain for others, in bytes: a tenth of its disk, and at least 64 MiB.

@@ -57,7 +57,9 @@ type Base struct {
 	Port   uint16   // on which the server listens
 
 	warnings   map[string]warning // by topic
-	unanswered time.Duration      // see Request
+	risks      map[string]string  // by topic
+	replay     replay
+	unanswered time.Duration // see Request
 	maintained time.Time
 }
 
@@ -117,9 +119,12 @@ func (b *Base) CheckVersion(data, image string) error {
 	return fmt.Errorf("the data is from %s %s, and the image has version %s: use an image of version %[2]s, or dump and restore into a new volume", b.Engine, data, image)
 }
 
-// Report publishes a status with the current warnings and port.
+// Report publishes a status with the current warnings and port, and for a standby its risk.
 func (b *Base) Report(m database.Monitor, st holdfast.MemberStatus) {
 	st.Warning, st.Port = b.warningsAt(time.Now()), b.Port
+	if st.State == holdfast.MemberStandby {
+		st.Risk = b.risk()
+	}
 	m.Report(st)
 }
 

@@ -42,13 +42,13 @@ func (e *Engine) Seal(ctx context.Context, o database.Orders, m database.Monitor
 		return e.ReportEmpty(ctx, m)
 	}
 	return e.retry(ctx, m, holdfast.MemberStarting, func() error {
-		own, err := e.detach(ctx)
+		own, err := e.detach(ctx, e.applying(ctx, m, holdfast.MemberStarting))
 		if isBroken(err) { // it may have acknowledged the transaction, so its position would understate its log
 			e.Notice(err.Error())
 			return e.ReportEmpty(ctx, m)
 		}
 		if err == nil {
-			e.Report(m, holdfast.MemberStatus{State: holdfast.MemberSealed, Position: own.Position})
+			e.Report(m, holdfast.MemberStatus{State: holdfast.MemberSealed, Position: e.sealedAt(own)})
 		}
 		for err == nil {
 			err = e.Sleep(ctx, driver.HangTimeout)
@@ -62,7 +62,7 @@ func (e *Engine) Seal(ctx context.Context, o database.Orders, m database.Monitor
 func (e *Engine) retry(ctx context.Context, m database.Monitor, state holdfast.MemberState, task func() error) error {
 	return e.Retry(ctx, m, state, func() error {
 		err := task()
-		if (driver.IsTimeout(err) || errorCode(err) == errAccessDenied && !driver.IsFatal(err)) && ctx.Err() == nil {
+		if (driver.IsTimeout(err) || isLockedOut(err) && !driver.IsFatal(err)) && ctx.Err() == nil {
 			e.Log.Warn("killing the server", "err", err)
 			e.kill()
 			return errors.New("restarting the server")
@@ -74,8 +74,38 @@ func (e *Engine) retry(ctx context.Context, m database.Monitor, state holdfast.M
 // corruption matches the errors of a server whose files are at fault, and not its options.
 var corruption = regexp.MustCompile(`(?i)\[ERROR\].*InnoDB.*corrupt`)
 
-// detach makes the server a read-only standby that replicates from nobody and has applied its whole log.
-func (e *Engine) detach(ctx context.Context) (transactions, error) {
+// rowsChanged returns the number of rows that the server has changed, including those of unfinished transactions.
+func (e *Engine) rowsChanged(ctx context.Context) (n uint64, _ error) {
+	counters, err := e.show(ctx, "STATUS", "Handler_write", "Handler_update", "Handler_delete")
+	for _, value := range counters {
+		n += driver.Number(value)
+	}
+	return n, err
+}
+
+// applying returns a function for drain that reports its progress, once it has taken a second.
+func (e *Engine) applying(ctx context.Context, m database.Monitor, state holdfast.MemberState) func() {
+	var begun, reported time.Time
+	var before uint64
+	return func() {
+		if time.Since(reported) < time.Second {
+			return
+		}
+		rows, err := e.rowsChanged(ctx)
+		if reported = time.Now(); err != nil { // drain's own queries fail too
+			return
+		}
+		if begun.IsZero() {
+			begun, before = reported, rows
+			return
+		}
+		detail := fmt.Sprintf("applying its relay log: %d rows changed in %v", rows-min(before, rows), time.Since(begun).Round(time.Second))
+		e.Report(m, holdfast.MemberStatus{State: state, Detail: detail})
+	}
+}
+
+// detach makes the server a read-only standby that replicates from nobody and has applied its whole log. See drain for waiting.
+func (e *Engine) detach(ctx context.Context, waiting func()) (transactions, error) {
 	if e.Demote(context.WithoutCancel(ctx)); e.suspect {
 		e.kill()
 	}
@@ -92,7 +122,7 @@ func (e *Engine) detach(ctx context.Context) (transactions, error) {
 		return transactions{}, err
 	}
 	if !e.drained {
-		if err := e.drain(ctx); err != nil {
+		if err := e.drain(ctx, waiting); err != nil {
 			return transactions{}, err
 		}
 		e.drained = true
@@ -100,7 +130,7 @@ func (e *Engine) detach(ctx context.Context) (transactions, error) {
 	if err := e.restrict(ctx); err != nil {
 		return transactions{}, err
 	}
-	return e.log(ctx)
+	return e.standbyLog(ctx)
 }
 
 // upstream is how a standby's server connects to the primary's.
@@ -128,8 +158,9 @@ func (e *Engine) Follow(ctx context.Context, o database.Orders, m database.Monit
 	if err := e.prepare(ctx, o); err != nil {
 		return err
 	}
-	e.SetWarning("events", "") // only a primary checks these
-	e.SetWarning("tables", "")
+	for _, topic := range []string{"events", "tables", "read-only"} { // only a primary checks these
+		e.SetWarning(topic, "")
+	}
 	s := &standby{Engine: e, orders: o, monitor: m}
 	s.progress(holdfast.MemberCatchingUp, "connecting to the primary")
 	return e.retry(ctx, m, holdfast.MemberCatchingUp, func() error { return s.run(ctx) })
@@ -155,7 +186,7 @@ func (s *standby) progress(state holdfast.MemberState, detail string) {
 // run keeps the server attached to the primary, and returns when it stops streaming.
 func (s *standby) run(ctx context.Context) error {
 	for s.caughtUp = false; ; {
-		if s.broken != nil || !s.usable() || s.State.Rebuilds < s.orders.Rebuilds {
+		if s.broken != nil || !s.usable() || s.Exists(resetFile) || s.State.Rebuilds < s.orders.Rebuilds {
 			if err := s.clone(ctx); err != nil {
 				return err
 			}
@@ -185,7 +216,7 @@ func (s *standby) upstream(primary primaryState) upstream {
 
 // stream attaches the server and monitors it. It returns nil if it must be attached again in another way.
 func (s *standby) stream(ctx context.Context) error {
-	own, err := s.detach(ctx)
+	own, err := s.detach(ctx, s.applying(ctx, s.monitor, holdfast.MemberCatchingUp))
 	if err != nil {
 		return err
 	}
@@ -256,7 +287,7 @@ func (s *standby) watch(ctx context.Context, attached primaryState) error {
 		if err != nil {
 			return err
 		}
-		own, err := s.log(ctx)
+		own, err := s.standbyLog(ctx)
 		if err != nil {
 			return err
 		}
@@ -287,14 +318,22 @@ func (s *standby) watch(ctx context.Context, attached primaryState) error {
 			s.caughtUp = time.Since(goalSet) < caughtUpWithin
 			goal, goalSet = primary.Log.Position.Offset, time.Now()
 		}
+		s.NoteReplay(own.Position.Offset, own.Position.Offset < primary.Log.Position.Offset)
 		if s.caughtUp {
 			s.progress(holdfast.MemberStandby, "")
 		} else if streaming {
 			s.progress(holdfast.MemberCatchingUp, "")
 		}
 		if s.MaintenanceDue() {
-			if err := errors.Join(s.restrict(ctx), s.maintain(ctx, true)); err != nil {
+			if err := errors.Join(s.maintain(ctx, true), s.restrict(ctx)); err != nil {
 				return err
+			}
+			const acknowledges = "rpl_semi_sync_replica_enabled"
+			if values, err := s.show(ctx, "VARIABLES", acknowledges); err != nil {
+				return err
+			} else if (values[acknowledges] == "ON") != attached.Synchronous {
+				s.noteUndone(acknowledges)
+				return nil
 			}
 		}
 		if err := s.Sleep(ctx, driver.Backoff(begun)+4*driver.FastPoll); err != nil {

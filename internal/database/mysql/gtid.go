@@ -47,6 +47,8 @@ type transactions struct {
 	Last gtidSet `json:"-"`
 	// Purged is the subset of All that cannot be sent to standbys, if the flavor knows it.
 	Purged gtidSet `json:"purged,omitempty"`
+	// settled is a number that only a reset of the log lowers. It is 0 in MySQL, whose offset counts transactions that may yet fail.
+	settled uint64
 }
 
 // parseMySQLSet parses lists such as "uuid:1-5:7:tag:1,uuid:3". It ignores the thread IDs in gtid_owned, as in "uuid:8#12".
@@ -130,5 +132,6 @@ func mariadbTransactions(state []mariadbGTID) transactions {
 			t.Position.Offset += g.sequence
 		}
 	}
+	t.settled = t.Position.Offset
 	return t
 }

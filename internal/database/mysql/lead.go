@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -27,6 +26,9 @@ func (e *Engine) Lead(ctx context.Context, o database.Orders, m database.Monitor
 			return err
 		}
 	}
+	if !o.Promote && o.SystemID != "" && e.Exists(resetFile) { // the planner then promotes a member on a new timeline
+		return e.Seal(ctx, o, m)
+	}
 	if !o.Promote && e.Exists(standbyFile) {
 		return errors.New("its volume holds a standby's copy, and no promotion was ordered")
 	}
@@ -39,7 +41,7 @@ func (e *Engine) Lead(ctx context.Context, o database.Orders, m database.Monitor
 		if p.failing.IsZero() {
 			p.failing = time.Now()
 		}
-		if time.Since(p.failing) > 3*restartAfter || errorCode(err) == errAccessDenied { // a restart repairs accounts and frees locks
+		if time.Since(p.failing) > 3*restartAfter || isLockedOut(err) { // a restart repairs accounts and frees locks
 			return driver.Fatal(err)
 		}
 		return err
@@ -75,7 +77,7 @@ func (p *primary) run(ctx context.Context) error {
 // takeOver makes the server the primary, still closed to clients, and returns its timeline.
 func (p *primary) takeOver(ctx context.Context) (timeline uint32, _ error) {
 	if p.Exists(standbyFile) && !p.drained {
-		if err := p.drain(ctx); err != nil {
+		if err := p.drain(ctx, p.applying(ctx, p.monitor, holdfast.MemberStarting)); err != nil {
 			return 0, err
 		}
 	}
@@ -87,6 +89,10 @@ func (p *primary) takeOver(ctx context.Context) (timeline uint32, _ error) {
 		timeline = max(own.Position.Timeline, 1)
 	} else if has := own.Position.Timeline; has > timeline || has < timeline && !p.orders.Promote {
 		return 0, driver.Fatal(fmt.Errorf("its volume holds the database on timeline %d, not %d", has, timeline))
+	} else if has < timeline && p.Exists(resetFile) {
+		if err := p.restartLog(ctx, timeline); err != nil {
+			return 0, err
+		}
 	}
 	if err := p.Data.Remove(standbyFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, driver.Fatal(err)
@@ -94,7 +100,7 @@ func (p *primary) takeOver(ctx context.Context) (timeline uint32, _ error) {
 	if err := p.SyncDir("."); err != nil {
 		return 0, driver.Fatal(err)
 	}
-	p.leading, p.drained = true, false
+	p.leading, p.drained, p.logged = true, false, transactions{}
 	if err := p.exec(ctx, "STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL rpl_semi_sync_source_enabled = ON"); err != nil {
 		return 0, err
 	}
@@ -104,52 +110,41 @@ func (p *primary) takeOver(ctx context.Context) (timeline uint32, _ error) {
 	return timeline, p.dropAccounts(ctx, nil) // their password may be that of an earlier record
 }
 
-// accounts returns the replication accounts that the orders call for.
-func (p *primary) accounts(timeline uint32) []string {
-	names := []string{replicationAccount(timeline, asynchronous)}
-	for _, node := range p.orders.Sync {
-		names = append(names, replicationAccount(timeline, node))
-	}
-	return names
-}
-
-// dropAccounts drops the replication accounts except keep, and waits until their sessions have ended.
-func (p *primary) dropAccounts(ctx context.Context, keep []string) error {
-	unwanted := func(user string) bool { return replicationAccounts.MatchString(user) && !slices.Contains(keep, user) }
-	rows, err := p.query(ctx, "SELECT user AS name FROM mysql.user WHERE host = '%'")
-	var doomed []string
-	for _, r := range rows {
-		if unwanted(r["name"]) {
-			doomed = append(doomed, r["name"])
-		}
-	}
-	if err == nil && len(doomed) > 0 {
-		err = p.exec(ctx, "DROP USER IF EXISTS "+strings.Join(doomed, ", "))
-	}
-	if err != nil {
-		return err
-	}
-	return p.endSessions(ctx, unwanted)
-}
-
 // admit makes the members of Sync the only standbys that can acknowledge a commit.
 func (p *primary) admit(ctx context.Context, s *source) error {
-	names := p.accounts(s.timeline)
 	if len(p.orders.Sync) == 0 { // first, because commits that wait may hold locks that the other statements need
 		if err := p.exec(ctx, "SET GLOBAL rpl_semi_sync_source_enabled = OFF"); err != nil {
 			return err
 		}
 	}
-	identified := " IDENTIFIED BY '" + p.password("replication") + "'"
-	err := p.exec(ctx,
-		"CREATE USER IF NOT EXISTS "+strings.Join(names, identified+", ")+identified+" PASSWORD EXPIRE NEVER",
-		"GRANT "+p.traits().privileges+" ON *.* TO "+strings.Join(names, ", "),
-		fmt.Sprint("SET GLOBAL rpl_semi_sync_source_enabled = ", len(p.orders.Sync) > 0))
-	if err != nil {
+	if err := p.checkWritable(ctx); err != nil {
+		return err
+	}
+	if err := p.createAccounts(ctx, s.timeline); err != nil {
+		return err
+	}
+	if err := p.exec(ctx, fmt.Sprint("SET GLOBAL rpl_semi_sync_source_enabled = ", len(p.orders.Sync) > 0)); err != nil {
 		return err
 	}
 	s.update(func() { s.admitted, s.sync = true, p.orders.Sync })
-	return p.dropAccounts(ctx, names)
+	return p.dropAccounts(ctx, p.accounts(s.timeline))
+}
+
+// checkWritable lets the manager write again if a client has forbidden it. That clients cannot write may be intended.
+func (p *primary) checkWritable(ctx context.Context) error {
+	values, err := p.show(ctx, "VARIABLES", "read_only", "super_read_only")
+	if err != nil {
+		return err
+	}
+	warning := ""
+	if p.opened && values["read_only"] != "OFF" {
+		warning = "clients cannot write until SET GLOBAL read_only = OFF, or until the next failover"
+	}
+	if p.SetWarning("read-only", warning); values["super_read_only"] != "ON" {
+		return nil
+	}
+	p.noteUndone("super_read_only")
+	return p.exec(ctx, "SET GLOBAL super_read_only = OFF")
 }
 
 // barrier commits a transaction that changes nothing. Once it has, a synchronous standby has the whole log before it. It is
@@ -184,7 +179,7 @@ func (p *primary) watch(ctx context.Context, s *source) error {
 			wait, p.failing = driver.SlowPoll, time.Time{}
 			p.Report(p.monitor, holdfast.MemberStatus{
 				State: holdfast.MemberPrimary, SystemID: p.systemID(), Version: p.version,
-				Position: holdfast.DatabasePosition{Timeline: s.timeline}, Lag: s.lag(),
+				Position: holdfast.DatabasePosition{Timeline: s.timeline}, Lag: s.lag(), Detail: s.detail(),
 			})
 		} else if !p.opened && len(p.orders.Sync) > 0 {
 			p.Report(p.monitor, holdfast.MemberStatus{State: holdfast.MemberStarting, Detail: "waiting for a synchronous standby"})
@@ -211,6 +206,11 @@ func (p *primary) confirm(ctx context.Context) error {
 	if p.opened {
 		return nil
 	}
+	if p.Exists(resetFile) { // the log now has its timeline
+		if err := errors.Join(p.Data.Remove(resetFile), p.SyncDir(".")); err != nil {
+			return driver.Fatal(err)
+		}
+	}
 	if err := p.open(ctx); err != nil {
 		return err
 	}
@@ -227,6 +227,9 @@ const (
 
 // check returns the number of connected synchronous standbys, or a fatal error if the server must not continue.
 func (p *primary) check(ctx context.Context, s *source) (standbys uint64, _ error) {
+	if err := p.checkLog(ctx, s); err != nil {
+		return 0, err
+	}
 	const prefix = "rpl_semi_sync_source_"
 	status, err := p.show(ctx, "STATUS", prefix+"status", prefix+"clients", prefix+"wait_sessions", prefix+"yes_tx")
 	if err != nil {
@@ -236,7 +239,10 @@ func (p *primary) check(ctx context.Context, s *source) (standbys uint64, _ erro
 	stalled := s.noteCommits(status[prefix+"wait_sessions"] != "0", status[prefix+"yes_tx"])
 	switch {
 	case synchronous && status[prefix+"status"] != "ON":
-		return 0, driver.Fatal(errors.New("semi-synchronous replication was turned off, so the last commits may be on no standby"))
+		// A failover would lose those commits. The next attempt's barrier waits until a standby has them.
+		p.noteUndone(prefix + "enabled")
+		return 0, errors.Join(errors.New("semi-synchronous replication was turned off, so the last commits may be on no standby"),
+			p.enforce(ctx), p.exec(ctx, "SET GLOBAL rpl_semi_sync_source_enabled = OFF", "SET GLOBAL rpl_semi_sync_source_enabled = ON"))
 	case synchronous && p.opened && s.silence() > isolatedAfter && !p.monitor.Leased():
 		return 0, driver.ErrFenced
 	case stalled > restartAfter && s.cloners.Load() > 0:
@@ -244,10 +250,24 @@ func (p *primary) check(ctx context.Context, s *source) (standbys uint64, _ erro
 	case stalled > 3*restartAfter && standbys == 0 && s.silence() < isolatedAfter: // as when they occupy all connections
 		return 0, driver.Fatal(errors.New("restarting, because commits wait for a standby that cannot connect"))
 	case stalled == 0 && p.MaintenanceDue():
-		p.checkSchema(ctx, s)
-		return standbys, p.maintain(ctx, synchronous)
+		return standbys, p.repair(ctx, s)
 	}
 	return standbys, nil
+}
+
+// repair does the primary's periodic work.
+func (p *primary) repair(ctx context.Context, s *source) error {
+	p.checkSchema(ctx, s)
+	if err := p.checkWritable(ctx); err != nil {
+		return err
+	}
+	if err := p.maintain(ctx, len(p.orders.Sync) > 0); err != nil {
+		return err
+	}
+	if err := p.createAccounts(ctx, s.timeline); err != nil || !p.opened {
+		return err
+	}
+	return p.upkeep(ctx)
 }
 
 // checkSchema warns of tables that would prevent a clone, while the user can still convert them, and of scheduled events that

@@ -33,7 +33,8 @@ type mariadb struct {
 var mariadbTraits = traits{
 	programs: []string{"mariadbd", "mariadb-backup", "mbstream"}, oldest: [2]uint64{10, 11},
 	dialect: strings.NewReplacer("REPLICATION SOURCE", "MASTER", "SOURCE_", "MASTER_", "_source_", "_master_",
-		"_replica_", "_slave_", "-replica-", "-slave-"),
+		"_replica_", "_slave_", "-replica-", "-slave-", "_no_replica", "_no_slave",
+		"mysql.user", "mysql.global_priv"), // the former is a view, and a placeholder while a dump is loaded
 	privileges: "REPLICATION SLAVE, CONNECTION ADMIN",
 	engines:    "'InnoDB', 'Aria', 'MyISAM', 'MRG_MyISAM', 'ARCHIVE', 'CSV', 'ROCKSDB', 'BLACKHOLE', 'FEDERATED'",
 }
@@ -58,7 +59,8 @@ func (m *mariadb) beforeStart() ([]string, error) {
 	return []string{
 		"--server-id=" + id, "--gtid-domain-id=" + id, "--gtid-strict-mode", "--event-scheduler=OFF",
 		"--skip-rpl-semi-sync-slave-enabled", // it would make crash recovery discard transactions, which may have been acknowledged
-		"--rpl-semi-sync-master-wait-no-slave", "--rpl-semi-sync-slave-kill-conn-timeout=1", "--master-retry-count=1",
+		"--rpl-semi-sync-slave-kill-conn-timeout=1", "--master-retry-count=1",
+		"--replicate-ignore-table=mysql.gtid_slave_pos", // a dump of all databases drops it, which would stop the applier
 		"--loose-slave-connections-needed-for-purge=0",
 	}, err
 }
@@ -112,12 +114,12 @@ func (m *mariadb) attach(ctx context.Context, src upstream) error {
 	return err
 }
 
-func (m *mariadb) drain(ctx context.Context) error {
+func (m *mariadb) drain(ctx context.Context, waiting func()) error {
 	if m.attached {
 		if err := m.e.exec(ctx, "STOP SLAVE IO_THREAD"); err != nil {
 			return err
 		}
-		st, err := m.awaitApplier(ctx)
+		st, err := m.awaitApplier(ctx, waiting)
 		if err != nil {
 			return err
 		}
@@ -125,7 +127,7 @@ func (m *mariadb) drain(ctx context.Context) error {
 			return m.noteResume(ctx, st)
 		}
 	}
-	return m.replay(ctx)
+	return m.replay(ctx, waiting)
 }
 
 // noteResume sets m.resume from the status of a drained server. After a connection by GTID, the file position is at first
@@ -134,7 +136,8 @@ func (m *mariadb) noteResume(ctx context.Context, st row) error {
 	const heartbeats = "replica_received_heartbeats"
 	counters, err := m.e.show(ctx, "STATUS", "Slave_received_heartbeats")
 	advanced := mariadbTransactions(parseMariaDBList(st["gtid_io_pos"])).Position.Offset > m.attachedAt
-	if st["using_gtid"] == "No" || advanced || driver.Number(counters[heartbeats]) > 0 {
+	known := st["source_log_file"] != "" // not after RESET SLAVE
+	if known && (st["using_gtid"] == "No" || advanced || driver.Number(counters[heartbeats]) > 0) {
 		m.resume = fmt.Sprintf("MASTER_LOG_FILE = %s, MASTER_LOG_POS = %s", quote(st["source_log_file"]), st["read_source_log_pos"])
 	}
 	return err
@@ -145,7 +148,7 @@ func hasAppliedAll(st row) bool {
 }
 
 // awaitApplier stops the applier once it has nothing more to do, or has failed. It returns the replication status after that.
-func (m *mariadb) awaitApplier(ctx context.Context) (row, error) {
+func (m *mariadb) awaitApplier(ctx context.Context, waiting func()) (row, error) {
 	if err := m.e.endSessions(ctx, isClient); err != nil { // their locks could delay it
 		return nil, err
 	}
@@ -154,17 +157,22 @@ func (m *mariadb) awaitApplier(ctx context.Context) (row, error) {
 		if err != nil {
 			return nil, err
 		}
-		if now := st["relay_log_file"] + st["relay_log_pos"]; now != at {
+		busy, err := m.workersBusy(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if now := st["relay_log_file"] + st["relay_log_pos"]; now != at || busy {
 			moved, at = time.Now(), now
 		}
 		if m.attached && time.Since(moved) > driver.HangTimeout { // parallel workers can deadlock; after a restart, replay uses none
 			return nil, fmt.Errorf("apply the relay log: %w", context.DeadlineExceeded)
 		}
-		// The log may end in the middle of a transaction. Parallel workers may also still be busy, and replay then takes over.
+		// The log may end in the middle of a transaction. If parallel workers wait for each other, replay takes over.
 		idle := strings.Contains(st["replica_sql_running_state"], "read all relay log") && (!m.attached || time.Since(moved) > 20*driver.FastPoll)
 		if idle || st["replica_sql_running"] != "Yes" || m.attached && hasAppliedAll(st) {
 			break
 		}
+		waiting()
 		if err := m.e.Sleep(ctx, driver.Backoff(begun)); err != nil {
 			return nil, err
 		}
@@ -175,11 +183,22 @@ func (m *mariadb) awaitApplier(ctx context.Context) (row, error) {
 	return m.e.replication(ctx)
 }
 
+// workersBusy reports whether a parallel worker is applying a transaction, and none waits for a row lock. The position in the relay
+// log stands still during a long transaction, and stopping the worker would only make it start again.
+func (m *mariadb) workersBusy(ctx context.Context) (bool, error) {
+	workers, err := m.e.query(ctx, "SELECT id FROM information_schema.processlist WHERE command = 'Slave_worker' AND state NOT LIKE 'Waiting%'")
+	if len(workers) == 0 {
+		return false, err
+	}
+	locks, err := m.e.show(ctx, "STATUS", "Innodb_row_lock_current_waits")
+	return locks["innodb_row_lock_current_waits"] == "0", err
+}
+
 var gtidEvent = regexp.MustCompile(`GTID (\d+-\d+-\d+)`)
 
 // replay applies the rest of the relay log. With GTIDs, the server would discard that log and fetch it again, but the primary
 // may be gone, and this standby the only one that stored its last commits.
-func (m *mariadb) replay(ctx context.Context) error {
+func (m *mariadb) replay(ctx context.Context, waiting func()) error {
 	files := m.e.logFiles(relayLog)
 	if len(files) == 0 {
 		return nil
@@ -201,7 +220,7 @@ func (m *mariadb) replay(ctx context.Context) error {
 	if err := m.e.exec(ctx, "START SLAVE SQL_THREAD"); err != nil {
 		return err
 	}
-	st, err := m.awaitApplier(ctx)
+	st, err := m.awaitApplier(ctx, waiting)
 	if err != nil {
 		return err
 	}

@@ -40,6 +40,14 @@ func (m *mariadb) accounts(ctx context.Context, condition string) (accounts []st
 }
 
 func (m *mariadb) restrict(ctx context.Context) error {
+	values, err := m.e.show(ctx, "VARIABLES", "read_only")
+	if err == nil && values["read_only"] == "OFF" {
+		m.e.noteUndone("read_only")
+		err = m.e.exec(ctx, "SET GLOBAL read_only = ON")
+	}
+	if err != nil {
+		return err
+	}
 	exempt, err := m.accounts(ctx, `BINARY concat("'", user, "'@'", host, "'") IN
 		(SELECT BINARY grantee FROM information_schema.user_privileges WHERE privilege_type = 'READ_ONLY ADMIN')`)
 	if err != nil || len(exempt) == 0 {
@@ -88,6 +96,11 @@ func (m *mariadb) promote(ctx context.Context, timeline uint32) error {
 		"FLUSH BINARY LOGS") // standbys then need not search the current file for their position
 }
 
+// restartLog forgets the GTIDs that were used again between the reset and its detection. A clone needs a position, so one remains.
+func (m *mariadb) restartLog(ctx context.Context, timeline uint32) error {
+	return m.e.exec(ctx, "RESET MASTER", "SET GLOBAL gtid_slave_pos = ''", fmt.Sprintf("SET GLOBAL gtid_binlog_state = '0-%d-1'", timelineIDs+timeline))
+}
+
 func (*mariadb) mark(uint32) []string { return nil }
 
 func (m *mariadb) open(ctx context.Context) error {
@@ -101,6 +114,16 @@ func (m *mariadb) open(ctx context.Context) error {
 	value, set := m.e.options["event-scheduler"]
 	scheduler := set && slices.Contains([]string{"", "1", "on"}, strings.ToLower(value))
 	return m.e.exec(ctx, "SET GLOBAL read_only = OFF", fmt.Sprint("SET GLOBAL event_scheduler = ", scheduler))
+}
+
+// upkeep empties the table of applied positions, which a primary does not need. A dump of all databases fills it with those of
+// another server, and the next start would take them for part of the log.
+func (m *mariadb) upkeep(ctx context.Context) error {
+	err := m.e.exec(ctx, "SET STATEMENT lock_wait_timeout = 0, innodb_lock_wait_timeout = 0 FOR DELETE FROM mysql.gtid_slave_pos")
+	if errorCode(err) != 0 { // the table is locked or being replaced; the next call tries again
+		return nil
+	}
+	return err
 }
 
 func (m *mariadb) freeze(ctx context.Context, final bool) error {

@@ -42,17 +42,21 @@ type flavor interface {
 	// attach starts replicating from src. The relay log must have been drained.
 	attach(ctx context.Context, src upstream) error
 	// drain stops replicating, and applies every complete transaction in the relay log, also after a crash. It returns a
-	// brokenError if one cannot be applied.
-	drain(ctx context.Context) error
+	// brokenError if one cannot be applied. It calls waiting repeatedly while the applier works.
+	drain(ctx context.Context, waiting func()) error
 
 	// restrict keeps even privileged clients from writing on a standby.
 	restrict(ctx context.Context) error
 	// promote lets the manager, but no other client, write on timeline.
 	promote(ctx context.Context, timeline uint32) error
+	// restartLog comes before promote if the log was reset. Afterwards, no log of an earlier timeline is a prefix of this one.
+	restartLog(ctx context.Context, timeline uint32) error
 	// mark returns the statements that record timeline in the log, if ordinary transactions do not.
 	mark(timeline uint32) []string
 	// open lets clients write.
 	open(ctx context.Context) error
+	// upkeep is the periodic work of an open primary.
+	upkeep(ctx context.Context) error
 	// freeze waits until no commit is in progress, and then reverts promote and open, and ends the clients' sessions.
 	// final means that the server is about to be shut down.
 	freeze(ctx context.Context, final bool) error
@@ -78,6 +82,10 @@ type traits struct {
 	privileges string
 	// engines lists the storage engines whose tables a clone copies, as SQL literals.
 	engines string
+	// durability are the flavor's additions to the variable of that name.
+	durability map[string]string
+	// unlogged returns a row while a client is loading data without logging it; "" if the flavor's dumps never do.
+	unlogged string
 }
 
 // Engine controls one MariaDB or MySQL server.
@@ -89,6 +97,7 @@ type Engine struct {
 	args     []string          // the user's arguments to the server
 	options  map[string]string // the user's server options, from files and args
 	db       *sql.DB           // safe for concurrent use
+	peers    *database.Peers
 
 	serverState
 	source atomic.Pointer[source] // what standbys get from this member; nil unless it is the primary
@@ -101,11 +110,14 @@ type serverState struct {
 	opened  bool // clients may write
 	drained bool // it does not replicate, and has applied all that it received
 	suspect bool // a statement timed out, and may yet take effect
+
+	described map[string]string // by account; see remember
+	logged    transactions      // when standbyLog last read it
 }
 
 // New returns an engine for cfg.Engine. It touches nothing until its first orders.
 func New(cfg driver.Config) *Engine {
-	e := &Engine{Base: driver.Base{Config: cfg}}
+	e := &Engine{Base: driver.Base{Config: cfg}, peers: database.NewPeers(cfg.Password, cfg.StateDir)}
 	if cfg.Engine == holdfast.MariaDB {
 		e.flavor = &mariadb{e: e}
 	} else {

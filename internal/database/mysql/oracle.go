@@ -22,6 +22,10 @@ type oracle struct{ e *Engine }
 var oracleTraits = traits{
 	programs: []string{"mysqld"}, oldest: [2]uint64{8, 4}, dialect: strings.NewReplacer(),
 	privileges: "REPLICATION SLAVE, CONNECTION_ADMIN, BACKUP_ADMIN", engines: "'InnoDB'",
+	durability: map[string]string{"rpl_semi_sync_source_wait_for_replica_count": "1"},
+	unlogged: `SELECT 1 FROM performance_schema.threads JOIN performance_schema.variables_by_thread USING (thread_id)
+		WHERE name = 'thread/sql/one_connection' AND processlist_user NOT LIKE 'holdfast\_%' AND (processlist_command <> 'Sleep' OR processlist_time < 60)
+		AND variable_name = 'sql_log_bin' AND variable_value = 'OFF'`,
 }
 
 func (oracle) traits() traits { return oracleTraits }
@@ -31,7 +35,7 @@ const plugins = "--plugin-load-add=semisync_source.so;semisync_replica.so;mysql_
 func (oracle) beforeStart() ([]string, error) {
 	return []string{
 		plugins, fmt.Sprint("--server-id=", 1+rand.Uint32N(1<<31)), "--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--super-read-only",
-		"--rpl-semi-sync-source-wait-no-replica", "--rpl-semi-sync-source-wait-for-replica-count=1", "--replica-preserve-commit-order",
+		"--replica-preserve-commit-order",
 	}, nil
 }
 
@@ -56,7 +60,7 @@ func (o oracle) attach(ctx context.Context, src upstream) error {
 		src.changeSource("SOURCE_AUTO_POSITION = 1, SOURCE_RETRY_COUNT = 1, GET_SOURCE_PUBLIC_KEY = 1"), []string{"START REPLICA"})...)
 }
 
-func (o oracle) drain(ctx context.Context) error {
+func (o oracle) drain(ctx context.Context, waiting func()) error {
 	e := o.e
 	if st, err := e.replication(ctx); st == nil {
 		return err
@@ -81,6 +85,7 @@ func (o oracle) drain(ctx context.Context) error {
 				return brokenError("the relay log cannot be applied: " + err.Error())
 			}
 		default:
+			waiting()
 			err = e.Sleep(ctx, driver.Backoff(begun))
 		}
 		if err != nil {
@@ -119,11 +124,16 @@ func (o oracle) promote(ctx context.Context, _ uint32) error {
 	return o.e.exec(ctx, "SET GLOBAL super_read_only = OFF")
 }
 
+// restartLog has nothing to do, because the reset has removed the marks of the earlier timelines.
+func (oracle) restartLog(context.Context, uint32) error { return nil }
+
 func (o oracle) mark(timeline uint32) []string {
 	return []string{fmt.Sprintf("SET gtid_next = '%s:%d'", o.marker(), timeline), "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"}
 }
 
 func (o oracle) open(ctx context.Context) error { return o.e.exec(ctx, "SET GLOBAL read_only = OFF") }
+
+func (oracle) upkeep(context.Context) error { return nil }
 
 func (o oracle) freeze(ctx context.Context, _ bool) error {
 	if _, err := o.e.db.ExecContext(ctx, "SET GLOBAL super_read_only = ON"); err != nil {
@@ -154,6 +164,7 @@ func (o oracle) cloneWith(ctx context.Context, dir string, src upstream, progres
 	args := slices.Concat(e.args, []string{
 		"--datadir=" + dir + "/data", "--socket=" + dir + "/socket", "--pid-file=" + dir + "/pid", "--skip-networking", "--loose-mysqlx=OFF",
 		"--skip-log-bin", "--innodb-buffer-pool-size=64M", "--innodb-redo-log-capacity=16M",
+		"--default-time-zone=SYSTEM", // it has no tables of named zones
 	})
 	if err := e.RunQuietly(e.Tool(ctx, e.toolEnv(), "mysqld", append(slices.Clone(args), "--initialize-insecure")...)); err != nil {
 		return err

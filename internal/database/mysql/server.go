@@ -2,7 +2,6 @@ package mysql
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -41,7 +40,7 @@ func (e *Engine) create(ctx context.Context, m database.Monitor) error {
 		}
 	}
 	if e.systemID() == "" {
-		if err := e.WriteData(idFile, rand.Text()); err != nil {
+		if err := e.WriteData(idFile, database.NewSystemID()); err != nil {
 			return err
 		}
 	}
@@ -98,7 +97,7 @@ func (e *Engine) start(ctx context.Context) error {
 	}
 	for begun := time.Now(); !e.started; {
 		_, err := e.fetch(ctx, "SELECT 1")
-		if errorCode(err) == errAccessDenied {
+		if isLockedOut(err) {
 			return driver.Fatal(fmt.Errorf("the server refuses account %s, which Holdfast needs: %w", database.Account, err))
 		}
 		if err == nil {
@@ -111,6 +110,10 @@ func (e *Engine) start(ctx context.Context) error {
 	if !e.started {
 		// MySQL's SET PERSIST outranks the arguments.
 		if err := errors.Join(e.exec(ctx, "SET GLOBAL read_only = ON", "SET GLOBAL rpl_semi_sync_source_enabled = OFF"), e.enforce(ctx)); err != nil {
+			return err
+		}
+		e.described = map[string]string{}
+		if err := e.remember(ctx, database.Account); err != nil {
 			return err
 		}
 		e.started = true

@@ -8,10 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/driver"
 )
 
@@ -30,55 +28,23 @@ const (
 // durability are the server variables that commits depend on. They are restored if a client changes them.
 var durability = map[string]string{
 	"sync_binlog": "1", "innodb_flush_log_at_trx_commit": "1", "sync_relay_log": "1", "binlog_format": "ROW",
-	"rpl_semi_sync_source_wait_point": "AFTER_SYNC",
-	"rpl_semi_sync_source_timeout":    "4294967295", // ms; after it, the server would commit without a standby
-}
-
-// accountScript returns the statements that create or repair the manager's account, one per line.
-func (e *Engine) accountScript() string {
-	return fmt.Sprintf(`SET SESSION sql_log_bin = 0;
-CREATE USER IF NOT EXISTS %[1]s IDENTIFIED BY '%[2]s';
-ALTER USER %[1]s IDENTIFIED BY '%[2]s' PASSWORD EXPIRE NEVER ACCOUNT UNLOCK;
-GRANT ALL ON *.* TO %[1]s WITH GRANT OPTION;`, database.Account, e.password(database.Account))
-}
-
-// writeCredentials writes the file that runs accountScript at each start, which needs none of the user's credentials, and the
-// one with the account's password.
-func (e *Engine) writeCredentials() error {
-	return errors.Join(
-		e.WriteRunFile(initFile, e.accountScript()+"\n"),
-		e.WriteRunFile(clientFile, fmt.Sprintf("[client]\nuser=%s\npassword=%s\nport=%d\nprotocol=tcp\n", database.Account, e.password(database.Account), e.Port)))
-}
-
-// checkAccount repairs the manager's account if a client has replaced it, as a dump of another server does. It then returns an
-// error, so that the primary also creates the replication accounts again.
-func (e *Engine) checkAccount(ctx context.Context) error {
-	fresh, err := e.connect("tcp", e.address())
-	if err != nil {
-		return err
-	}
-	defer fresh.Close()
-	limited, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	if errorCode(fresh.PingContext(limited)) != errAccessDenied {
-		return nil
-	}
-	if err := e.execVerbatim(ctx, e.accountScript()); err != nil { // an open session may have kept its privileges
-		return driver.Fatal(fmt.Errorf("restarting, because account %s was changed: %w", database.Account, err))
-	}
-	return fmt.Errorf("account %s was changed, and has been restored", database.Account)
+	"rpl_semi_sync_source_wait_point":      "AFTER_SYNC",
+	"rpl_semi_sync_source_wait_no_replica": "ON",
+	"rpl_semi_sync_source_timeout":         "4294967295", // ms; after it, the server would commit without a standby
 }
 
 // defaultsArgs returns the user's arguments that select option files. They must come first.
 func (e *Engine) defaultsArgs() []string {
-	return slices.DeleteFunc(slices.Clone(e.args), func(arg string) bool { return !strings.HasPrefix(arg, "--defaults-") && arg != "--no-defaults" })
+	return slices.DeleteFunc(slices.Clone(e.args), func(arg string) bool { return !strings.HasPrefix(arg, "--defaults-") })
 }
 
 // readOptions reads the user's server options, and checks them.
-func (e *Engine) readOptions(ctx context.Context) error {
-	out, err := e.Capture(e.Tool(ctx, e.toolEnv(), e.traits().programs[0], append(e.defaultsArgs(), "--print-defaults")...))
-	if err != nil {
-		return err
+func (e *Engine) readOptions(ctx context.Context) (err error) {
+	var out string
+	if !slices.Contains(e.args, "--no-defaults") { // after that argument, MySQL would start instead of printing
+		if out, err = e.Capture(e.Tool(ctx, e.toolEnv(), e.traits().programs[0], append(e.defaultsArgs(), "--print-defaults")...)); err != nil {
+			return err
+		}
 	}
 	e.options = map[string]string{"port": "3306", "datadir": e.DataDir}
 	for _, arg := range append(strings.Fields(out), e.args...) {
@@ -106,8 +72,13 @@ func (e *Engine) fixedArgs() []string {
 	if e.options["max-binlog-size"] == "" {
 		args = append(args, "--max-binlog-size=64M")
 	}
-	for _, name := range slices.Sorted(maps.Keys(durability)) {
-		args = append(args, "--"+name+"="+durability[name])
+	// Otherwise only accounts with SUPER can create triggers and stored functions. The restriction protects statement-based logs.
+	if _, set := e.options["log-bin-trust-function-creators"]; !set {
+		args = append(args, "--loose-log-bin-trust-function-creators=1")
+	}
+	wanted := e.durability()
+	for _, name := range slices.Sorted(maps.Keys(wanted)) {
+		args = append(args, "--"+name+"="+wanted[name])
 	}
 	for i, arg := range args {
 		args[i] = e.traits().dialect.Replace(arg)
@@ -115,16 +86,28 @@ func (e *Engine) fixedArgs() []string {
 	return args
 }
 
+// durability returns the variables that commits depend on in this flavor.
+func (e *Engine) durability() map[string]string {
+	all := maps.Clone(durability)
+	maps.Copy(all, e.traits().durability)
+	return all
+}
+
 // enforce restores the variables that durability depends on.
 func (e *Engine) enforce(ctx context.Context) error {
-	values, err := e.show(ctx, "VARIABLES", slices.Collect(maps.Keys(durability))...)
-	for name, want := range durability {
+	wanted := e.durability()
+	values, err := e.show(ctx, "VARIABLES", slices.Collect(maps.Keys(wanted))...)
+	for name, want := range wanted {
 		if err == nil && values[name] != want {
-			e.Notice(fmt.Sprintf("a change of %s was undone, because replication depends on that setting", e.traits().dialect.Replace(name)))
+			e.noteUndone(name)
 			err = e.exec(ctx, "SET GLOBAL "+name+" = "+want)
 		}
 	}
 	return err
+}
+
+func (e *Engine) noteUndone(variable string) {
+	e.Notice(fmt.Sprintf("a change of %s was undone, because replication depends on that setting", e.traits().dialect.Replace(variable)))
 }
 
 // maintain does the periodic work of all roles. replicated is whether other members can take over.

@@ -1,7 +1,6 @@
 package mysql
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // source is the state that the primary's manager shares with the handlers of its standbys' requests.
@@ -24,6 +24,7 @@ type source struct {
 	end      context.CancelFunc
 	copying  chan struct{} // has an element during a clone or backup; the servers allow only one
 	cloners  atomic.Int32  // standbys that are being cloned, or wait for their turn
+	delayed  atomic.Int32  // standbys whose clone waits for a client's load
 
 	schemaChecked time.Time // used only by Lead
 
@@ -32,8 +33,10 @@ type source struct {
 	sync     []string // the standbys that have their own
 	heard    time.Time
 	contacts map[string]contact
-	commits  string    // the server's count of acknowledged commits
-	stalled  time.Time // since when commits wait and that count stands still; zero if they do not
+	commits  string       // the server's count of acknowledged commits
+	stalled  time.Time    // since when commits wait and that count stands still; zero if they do not
+	logged   transactions // when primaryLog last read it
+	reset    bool
 }
 
 type contact struct {
@@ -148,17 +151,17 @@ func (e *Engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == clonePath:
 		err = e.serveClone(w, r, s)
 	default:
-		err = e.serveState(w, r, state)
+		err = e.serveState(w, r, s, state)
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}
 }
 
-func (e *Engine) serveState(w http.ResponseWriter, r *http.Request, state primaryState) error {
+func (e *Engine) serveState(w http.ResponseWriter, r *http.Request, s *source, state primaryState) error {
 	cipher, err := e.fetch(r.Context(), "SHOW SESSION STATUS LIKE 'Ssl_cipher'")
 	if err == nil {
-		state.Log, err = e.log(r.Context())
+		state.Log, err = e.primaryLog(r.Context(), s)
 	}
 	if err == nil {
 		state.TLS = cipher["value"] != ""
@@ -168,6 +171,9 @@ func (e *Engine) serveState(w http.ResponseWriter, r *http.Request, state primar
 }
 
 func (e *Engine) serveClone(w http.ResponseWriter, r *http.Request, s *source) error {
+	if err := e.awaitLoad(r.Context(), s); err != nil {
+		return err
+	}
 	s.cloners.Add(1)
 	defer s.cloners.Add(-1)
 	return e.whileCopying(r.Context(), s, func(ctx context.Context) error {
@@ -183,6 +189,30 @@ func (e *Engine) serveClone(w http.ResponseWriter, r *http.Request, s *source) e
 	})
 }
 
+// awaitLoad waits while a client loads data without logging it, as a dump of a MySQL server with GTIDs does. Such a dump first makes
+// the standbys ask for a clone, which would silently lack the rest of it.
+func (e *Engine) awaitLoad(ctx context.Context, s *source) error {
+	s.delayed.Add(1)
+	defer s.delayed.Add(-1)
+	for e.traits().unlogged != "" {
+		if loading, err := e.fetch(ctx, e.traits().unlogged); loading == nil {
+			return err
+		}
+		if err := pause.For(ctx, 2*driver.SlowPoll); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// detail explains why clones wait, or returns "".
+func (s *source) detail() string {
+	if s.delayed.Load() == 0 {
+		return ""
+	}
+	return "standbys are copied once the session with sql_log_bin = 0 has ended, or been idle for a minute"
+}
+
 // call sends a request to the primary's manager. The caller closes the response's body.
 func (s *standby) call(ctx context.Context, path string, lag *int64) (*http.Response, error) {
 	if !s.orders.Source.IsValid() {
@@ -192,7 +222,7 @@ func (s *standby) call(ctx context.Context, path string, lag *int64) (*http.Resp
 	if err != nil {
 		return nil, err
 	}
-	resp, err := database.CallPeer(ctx, s.orders.Source.Addr(), s.Password, path, bytes.NewReader(body))
+	resp, err := s.peers.CallPrimary(ctx, s.orders.Source.Addr(), s.orders.SystemID, path, body)
 	if err != nil {
 		return nil, fmt.Errorf("ask the primary: %v", err) //nolint:errorlint // a timeout there must not count as one of the local server
 	}

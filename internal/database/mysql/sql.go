@@ -124,8 +124,9 @@ func errorCode(err error) uint16 {
 }
 
 const (
-	errAccessDenied = 1045
 	errNoSuchThread = 1094
+	errNoSuchGrant  = 1141
+	errNoSuchTable  = 1146
 )
 
 // sessions returns the IDs of the sessions whose user matches, except the server's and the manager's own.

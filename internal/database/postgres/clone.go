@@ -17,6 +17,11 @@ func (s *standby) clone(ctx context.Context) error {
 	if err := s.mayReplace(ctx); err != nil {
 		return err
 	}
+	if s.Complete() && s.promotedByHand() {
+		if err := s.keepWholeLog(); err != nil {
+			return err
+		}
+	}
 	s.progress(holdfast.MemberCloning, "copying the primary's data")
 	cmd := s.tool(ctx, "pg_basebackup", "--pgdata", filepath.Join(s.DataDir, driver.CloneDir), "--dbname", s.sourceInfo(), "--no-password",
 		"--wal-method", "stream", "--slot", memberName(s.Node), "--checkpoint", "fast", "--no-manifest", "--progress")
@@ -91,4 +96,24 @@ func (e *Engine) keepDivergedLog(ctx context.Context, fork uint64, end holdfast.
 		}
 	}
 	return e.KeepDiverged(fmt.Sprintf("timeline-%d-from-%s", end.Timeline, strings.ReplaceAll(formatLSN(fork), "/", "-")), diverged)
+}
+
+// keepWholeLog is keepDivergedLog for a server that was promoted by hand. Where its log ends is unknown, and the primary may also
+// lack commits from before the promotion.
+func (e *Engine) keepWholeLog() error {
+	marker, err := e.Data.Lstat(standbyMarker) // its time is the same for each attempt, and differs for the next promotion
+	if err != nil {
+		return err
+	}
+	names, err := e.Entries("pg_wal")
+	if err != nil {
+		return err
+	}
+	var log []string
+	for _, name := range names {
+		if len(strings.TrimSuffix(name, ".partial")) == 24 {
+			log = append(log, filepath.Join("pg_wal", name))
+		}
+	}
+	return e.KeepDiverged(fmt.Sprintf("promoted-by-hand-%d", marker.ModTime().UnixMilli()), log)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -33,6 +34,7 @@ type standby struct {
 	source  *pgconn.PgConn             // at the primary, during run
 	at      *holdfast.DatabasePosition // the end of the log, while the server is detached
 	rewound bool
+	refused bool // the last check of the managers' role failed
 }
 
 func (s *standby) progress(state holdfast.MemberState, detail string) {
@@ -47,6 +49,10 @@ func (s *standby) sourceInfo() string {
 
 // run attaches the server to the primary, and returns when it stops streaming.
 func (s *standby) run(ctx context.Context) error {
+	if s.promotedByHand() {
+		s.stopNow()
+		s.Notice("this standby was promoted without Holdfast, and is copied again: use holdfast db switchover or holdfast db promote instead")
+	}
 	keep := s.usable() && !s.stalled && s.State.Rebuilds >= s.orders.Rebuilds && (s.State.Pending == 0 || s.State.Pending == s.orders.Timeline)
 	if keep && s.State.Pending == 0 && s.at == nil {
 		at, err := s.detach(ctx)
@@ -121,6 +127,15 @@ func (s *standby) reconcile(ctx context.Context, at holdfast.DatabasePosition, p
 	}
 	at.Offset = parseLSN(rows[0][0]) // an incomplete record after it does not count
 	fork, diverged := forkPoint(history, holdfast.DatabasePosition{Timeline: primary.timeline, Offset: primary.flushed}, at)
+	related, err := s.sharesTimeline(ctx, at.Timeline)
+	if err != nil {
+		return err
+	}
+	if !related {
+		own, _ := s.Data.ReadFile(historyFile(at.Timeline)) // sharesTimeline has read it
+		fork, _ = forkPoint(string(own), at, holdfast.DatabasePosition{Timeline: at.Timeline - 1})
+		diverged = true
+	}
 	next := at.Offset
 	if diverged {
 		next = fork
@@ -144,7 +159,7 @@ func (s *standby) reconcile(ctx context.Context, at holdfast.DatabasePosition, p
 			return err
 		}
 	}
-	if diverged && retained && !s.rewound && at.Timeline != primary.timeline {
+	if diverged && related && retained && !s.rewound && at.Timeline != primary.timeline {
 		s.rewound = true
 		err := s.rewind(ctx, at)
 		if err == nil || ctx.Err() != nil {
@@ -153,6 +168,23 @@ func (s *standby) reconcile(ctx context.Context, at holdfast.DatabasePosition, p
 		s.Log.Warn("cloning instead of rewinding", "err", err)
 	}
 	return s.clone(ctx)
+}
+
+// sharesTimeline reports false if the primary knows another timeline by the number that this server's has. That takes two
+// restores of the cluster state, with forced promotions of different members.
+func (s *standby) sharesTimeline(ctx context.Context, timeline uint32) (bool, error) {
+	if s.missing(historyFile(timeline)) { // the first timeline has none
+		return true, nil
+	}
+	own, err := s.Data.ReadFile(historyFile(timeline))
+	if err != nil {
+		return false, err
+	}
+	rows, err := queryAt(ctx, s.source, "SELECT pg_read_file("+quote(historyFile(timeline))+", 0, 1 << 24, true)")
+	if err != nil {
+		return false, err
+	}
+	return slices.Contains([]string{"", placeholder, string(own)}, rows[0][0]), nil
 }
 
 // attach points the server at the primary, starting it if necessary.
@@ -187,6 +219,9 @@ const (
 func (s *standby) watch(ctx context.Context) error {
 	caughtUp := false
 	for begun, streamed := time.Now(), time.Now(); ; {
+		if s.promotedByHand() {
+			return errPromotedByHand
+		}
 		rows, err := s.query(ctx, "SELECT flushed_lsn, received_tli FROM pg_stat_wal_receiver WHERE status = 'streaming'")
 		if err != nil {
 			return err
@@ -212,17 +247,55 @@ func (s *standby) watch(ctx context.Context) error {
 				s.progress(holdfast.MemberCatchingUp, "")
 			}
 		}
+		if err := s.checkReplay(ctx); err != nil {
+			return err
+		}
 		if caughtUp {
 			wait = driver.SlowPoll
 			s.progress(holdfast.MemberStandby, "")
 		}
-		if s.MaintenanceDue() {
-			if _, err := s.enforce(ctx); err != nil {
-				return err
-			}
+		if err := s.maintain(ctx); err != nil {
+			return err
 		}
 		if err := s.Sleep(ctx, wait); err != nil {
 			return err
 		}
 	}
+}
+
+// maintain checks the settings, and that the other members could log in here after a promotion.
+func (s *standby) maintain(ctx context.Context) error {
+	if !s.MaintenanceDue() {
+		return nil
+	}
+	if _, err := s.enforce(ctx); err != nil {
+		return err
+	}
+	err := s.checkAccount(ctx)
+	if driver.IsTimeout(err) || ctx.Err() != nil {
+		return err
+	}
+	s.SetRisk("account", "")
+	if err != nil && s.refused { // the primary has had time to repair it
+		s.SetRisk("account", "role "+account+" cannot log in: "+reason(err))
+	}
+	s.refused = err != nil
+	return nil
+}
+
+// checkReplay resumes a paused replay, and notes its progress. Two waits do not count as being behind: for the rest of a record,
+// and for a client's query, which a failover would end.
+func (s *standby) checkReplay(ctx context.Context) error {
+	rows, err := s.query(ctx, `SELECT pg_is_wal_replay_paused(), pg_last_wal_replay_lsn(),
+		pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > CASE wait_event WHEN 'RecoveryWalStream' THEN 32768 ELSE 0 END,
+		wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin')
+		FROM pg_stat_activity WHERE backend_type = 'startup'`)
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	s.NoteReplay(parseLSN(rows[0][1]), rows[0][2] == "t" && rows[0][3] != "t")
+	if rows[0][0] == "t" {
+		return s.resumeReplay(ctx)
+	}
+	return nil
 }

@@ -19,6 +19,7 @@ func (e *Engine) Lead(ctx context.Context, o database.Orders, m database.Monitor
 		return err
 	}
 	if !e.usable() && o.SystemID != "" {
+		e.stopNow()
 		return e.ReportEmpty(ctx, m)
 	}
 	if !e.usable() {
@@ -73,6 +74,9 @@ func (p *primary) run(ctx context.Context) error {
 // promote ends recovery on the ordered timeline.
 func (p *primary) promote(ctx context.Context) error {
 	if err := p.reserveTimelines(p.orders.Timeline); err != nil {
+		return driver.Fatal(err)
+	}
+	if err := p.unmarkStandby(); err != nil {
 		return driver.Fatal(err)
 	}
 	p.standby = false                // from here on it may be writable
@@ -199,7 +203,7 @@ func (p *primary) checkIsolation(senders []walSender) error {
 	return nil
 }
 
-// maintain checks the settings and the postmaster, and releases the log that was retained for former members.
+// maintain checks the settings, the postmaster and the managers' role, and releases the log that was retained for former members.
 func (p *primary) maintain(ctx context.Context) error {
 	if !p.MaintenanceDue() {
 		return nil
@@ -214,7 +218,21 @@ func (p *primary) maintain(ctx context.Context) error {
 	if err := p.dropSlots(ctx, keep); err != nil {
 		return err
 	}
-	return p.ping(ctx)
+	err := p.checkAccount(ctx)
+	if isRefusal(err) {
+		if err = p.repairAccount(ctx); err == nil {
+			p.Notice("role " + account + " could not log in to database postgres, and was repaired")
+		}
+	}
+	if driver.IsTimeout(err) || ctx.Err() != nil {
+		return err
+	}
+	if err != nil { // clients are still served, and the standbys report what it means for a failover
+		p.SetWarning("account", "check role "+account+": "+reason(err))
+		return p.ping(ctx)
+	}
+	p.SetWarning("account", "")
+	return nil
 }
 
 // dropSlots drops Holdfast's unused replication slots, except those of the members in keep.

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"regexp"
 	"strconv"
 	"sync/atomic"
@@ -35,6 +36,9 @@ type Engine struct {
 	local  *pgconn.PgConn
 	killed bool // a server had to be killed, so its children may still run
 
+	superusers []string // that could log in when last seen, except account
+	forced     bool     // local may come from forceLogin
+
 	standby  bool   // the server runs in recovery
 	conninfo string // wanted primary_conninfo
 	sync     string // wanted synchronous_standby_names
@@ -58,6 +62,9 @@ func (e *Engine) prepare(ctx context.Context, o database.Orders) error {
 			return err
 		}
 		if err := errors.Join(e.Open(), e.WriteRunFile(passFile, "*:*:*:"+account+":"+e.Password+"\n")); err != nil {
+			return err
+		}
+		if err := database.LoadState(e.superusersPath(), &e.superusers); err != nil {
 			return err
 		}
 		e.prepared = true
@@ -92,7 +99,31 @@ func (e *Engine) inspectImage(ctx context.Context) (err error) {
 
 // usable reports whether the data directory holds a complete copy of this database.
 func (e *Engine) usable() bool {
-	return e.Complete() && e.Exists("PG_VERSION")
+	return e.Complete() && e.Exists("PG_VERSION") && !e.promotedByHand()
+}
+
+// standbyMarker accompanies standbySignal until the manager promotes the server. Any promotion removes standbySignal.
+// Operators delete it to accept a promotion by hand, so its name is documented.
+const standbyMarker = "holdfast.standby"
+
+var errPromotedByHand = errors.New("it was promoted without Holdfast")
+
+// promotedByHand reports whether the server has left recovery without orders. Its log is then on a timeline whose number means
+// nothing: it would outrank logs that have more commits, and a real promotion may get the same number.
+func (e *Engine) promotedByHand() bool { return e.Exists(standbyMarker) && e.missing(standbySignal) }
+
+// missing reports whether a file is known not to exist. An I/O error does not show that.
+func (e *Engine) missing(name string) bool {
+	_, err := e.Data.Lstat(name)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// unmarkStandby allows the server to leave recovery.
+func (e *Engine) unmarkStandby() error {
+	if err := e.Data.RemoveAll(standbyMarker); err != nil {
+		return err
+	}
+	return e.SyncDir(".")
 }
 
 var slotName = regexp.MustCompile(`^holdfast_[a-z0-9]{12}$`)

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // Seal implements database.Engine.
@@ -18,20 +20,28 @@ func (e *Engine) Seal(ctx context.Context, o database.Orders, m database.Monitor
 	if err := e.prepare(ctx, o); err != nil {
 		return err
 	}
-	if !e.usable() || e.State.Pending != 0 {
-		e.stopNow()
-		return e.ReportEmpty(ctx, m)
-	}
 	return e.retry(ctx, m, holdfast.MemberStarting, func() error {
+		for e.Complete() && e.promotedByHand() {
+			e.stopNow()
+			e.Report(m, holdfast.MemberStatus{State: holdfast.MemberEmpty, Detail: "it was promoted without Holdfast: to use this copy, delete $PGDATA/" +
+				standbyMarker + " in its replica, and then run holdfast db promote"})
+			if err := pause.For(ctx, driver.SlowPoll); err != nil {
+				return err
+			}
+		}
+		if !e.usable() || e.State.Pending != 0 {
+			e.stopNow()
+			return e.ReportEmpty(ctx, m)
+		}
 		at, err := e.detach(ctx)
 		if err != nil {
 			return err
 		}
 		e.Report(m, holdfast.MemberStatus{State: holdfast.MemberSealed, Position: at})
-		for err == nil {
-			err = e.Sleep(ctx, driver.HangTimeout)
+		for err == nil && !e.promotedByHand() {
+			err = e.Sleep(ctx, driver.SlowPoll)
 		}
-		return err
+		return cmp.Or(err, errPromotedByHand)
 	})
 }
 
@@ -69,19 +79,22 @@ func (e *Engine) detach(ctx context.Context) (holdfast.DatabasePosition, error) 
 // awaitReplay waits until the WAL receiver has exited and the startup process has nothing more to replay. It ends all
 // client sessions, whose queries could delay that.
 func (e *Engine) awaitReplay(ctx context.Context) (at holdfast.DatabasePosition, _ error) {
-	replication, err := e.connect(ctx, driver.Loopback, e.user.port, "sslmode=disable replication=true")
+	replication, err := e.forceLogin(ctx, "replication=database")
 	if err != nil {
 		return at, err
 	}
 	defer hangUp(replication)
 	for {
+		if e.promotedByHand() {
+			return at, errPromotedByHand
+		}
 		rows, err := e.query(ctx, `SELECT
 			NOT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'walreceiver')
 				AND EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'),
 			pg_last_wal_receive_lsn(), pg_is_wal_replay_paused(),
-			(SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> `+quote(account)+`)`)
+			(SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND usename <> `+quote(account)+`)`)
 		if err == nil && rows[0][2] == "t" {
-			_, err = e.query(ctx, "SELECT pg_wal_replay_resume()")
+			err = e.resumeReplay(ctx)
 		}
 		if err != nil {
 			return at, err

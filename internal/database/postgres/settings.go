@@ -25,6 +25,7 @@ const (
 type userSettings struct {
 	configFile, hbaFile, port string
 	hbaChanged                time.Time // modification time of hbaFile when it was last copied
+	rules                     string    // that copy, behind the managers' rules
 }
 
 // setting returns a setting as the user's command and configuration files define it.
@@ -32,7 +33,25 @@ func (e *Engine) setting(ctx context.Context, name string) (string, error) {
 	return e.output(ctx, "postgres", append([]string{"-C", name}, e.args...)...)
 }
 
-func (e *Engine) readUserSettings(ctx context.Context) (err error) {
+// readUserSettings fills e.user. The server must be stopped, and the data directory must hold a database.
+func (e *Engine) readUserSettings(ctx context.Context) error {
+	if err := e.querySettings(ctx); err == nil || ctx.Err() != nil {
+		return err
+	}
+	// Some entrypoints write the configuration file. With -C, the server that they start exits at once.
+	if err := e.StartServer(e.serverEnv(), "-C", "port"); err != nil {
+		return err
+	}
+	select {
+	case <-e.Server.Done:
+	case <-ctx.Done():
+		e.Server.Kill()
+	}
+	e.Server = nil
+	return e.querySettings(ctx)
+}
+
+func (e *Engine) querySettings(ctx context.Context) (err error) {
 	for name, to := range map[string]*string{"config_file": &e.user.configFile, "hba_file": &e.user.hbaFile, "port": &e.user.port} {
 		if *to, err = e.setting(ctx, name); err != nil {
 			return err
@@ -105,8 +124,29 @@ func (e *Engine) writeHBA(ctx context.Context) (changed bool, _ error) {
 		return false, err
 	}
 	e.user.hbaChanged = info.ModTime()
-	return true, e.WriteRunFile(hbaFile, fmt.Sprintf("# Written by Holdfast. Edit %[2]s instead.\nhost all %[1]s all scram-sha-256\nhost replication %[1]s all scram-sha-256\n%[3]s\n",
-		account, e.user.hbaFile, rules))
+	e.user.rules = fmt.Sprintf("# Written by Holdfast. Edit %[2]s instead.\nhost all %[1]s all scram-sha-256\nhost replication %[1]s all scram-sha-256\n%[3]s\n",
+		account, e.user.hbaFile, rules)
+	return true, e.WriteRunFile(hbaFile, e.user.rules)
+}
+
+// updateHBA is writeHBA for a running server. It keeps the previous rules if the new ones have an error, because the server would
+// then ignore the file, and with it the rule of forceLogin.
+func (e *Engine) updateHBA(ctx context.Context) (changed bool, _ error) {
+	previous := e.user.rules
+	if changed, _ = e.writeHBA(ctx); !changed { // an editor may be replacing the file
+		return false, nil
+	}
+	rows, err := e.query(ctx, "SELECT min(error) FROM pg_hba_file_rules")
+	if err == nil && rows[0][0] == "" {
+		e.SetWarning("hba", "")
+		return true, nil
+	}
+	if e.user.rules = previous; err != nil {
+		e.user.hbaChanged = time.Time{}
+	} else {
+		e.SetWarning("hba", e.user.hbaFile+" is ignored, and the server cannot restart until it is corrected: "+rows[0][0])
+	}
+	return false, errors.Join(err, e.WriteRunFile(hbaFile, previous))
 }
 
 // configure puts e.conninfo and e.sync into effect in the running server.
@@ -127,7 +167,7 @@ func (e *Engine) configure(ctx context.Context) error {
 // enforce reports whether the server has the settings that durability depends on, and otherwise reloads its configuration.
 // It undoes conflicting changes by ALTER SYSTEM, and fails on those in the user's command or files.
 func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
-	owned := map[string]string{"primary_conninfo": e.conninfo, "synchronous_standby_names": e.sync}
+	owned := map[string]string{"primary_conninfo": e.conninfo, "primary_slot_name": memberName(e.Node), "synchronous_standby_names": e.sync}
 	allowed := map[string][]string{"fsync": {"on"}, "full_page_writes": {"on"}, "synchronous_commit": {"on", "remote_apply"}}
 	for name, value := range owned {
 		allowed[name] = []string{value}
@@ -137,7 +177,10 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	changed, _ := e.writeHBA(ctx) // an editor may be replacing the file; the previous rules stay in effect
+	changed, err := e.updateHBA(ctx)
+	if err != nil {
+		return false, err
+	}
 	settled = !changed
 	for _, row := range rows {
 		name, value, source, file := row[0], row[1], row[2], row[3]
@@ -146,8 +189,7 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 		switch {
 		case slices.Contains(allowed[name], value):
 		case strings.HasSuffix(file, "postgresql.auto.conf"):
-			e.Notice(fmt.Sprintf("ALTER SYSTEM SET %s was undone, because replication depends on that setting", name))
-			if _, err := e.query(ctx, "ALTER SYSTEM RESET "+name); err != nil {
+			if err := e.undo(ctx, name); err != nil {
 				return false, err
 			}
 			settled = false
@@ -159,14 +201,27 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 			e.SetWarning(name, fmt.Sprintf("%s is %s for a database or role, whose commits can be lost in a failover", name, value))
 		}
 	}
+	// These would stop replication at the next start, also on the standbys that copy the file.
+	rows, err = e.query(ctx, `SELECT name FROM pg_file_settings WHERE sourcefile LIKE '%postgresql.auto.conf'
+		AND (name = 'wal_level' AND lower(setting) = 'minimal' OR name IN ('max_wal_senders', 'max_replication_slots') AND setting ~ '^[0-9]$')`)
+	if err != nil {
+		return false, err
+	}
+	for _, row := range rows {
+		if err := e.undo(ctx, row[0]); err != nil {
+			return false, err
+		}
+	}
 	// An error in a file makes the server ignore reloads, which a failover needs.
 	rows, err = e.query(ctx, `SELECT min(sourcefile || ':' || sourceline || ': ' || error) FROM pg_file_settings WHERE error <> 'setting could not be applied'`)
 	if err != nil {
 		return false, err
 	}
 	e.SetWarning("reload", "")
+	e.SetRisk("reload", "")
 	if rows[0][0] != "" {
 		problem := "the server cannot reload its configuration, which a failover needs: " + rows[0][0]
+		e.SetRisk("reload", "its configuration cannot be reloaded: "+rows[0][0])
 		if e.SetWarning("reload", problem); !settled {
 			return false, errors.New(problem)
 		}
@@ -175,6 +230,35 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 		_, err = e.query(ctx, "SELECT pg_reload_conf()")
 	}
 	return settled, err
+}
+
+// undo reverts ALTER SYSTEM for one setting.
+func (e *Engine) undo(ctx context.Context, name string) error {
+	e.Notice(fmt.Sprintf("ALTER SYSTEM SET %s was undone, because replication depends on that setting", name))
+	_, err := e.query(ctx, "ALTER SYSTEM RESET "+name)
+	return err
+}
+
+// resumeReplay ends a pause of replay. If the primary has raised one of standbyLimits, it stops the server and returns an error.
+// The next start raises the limit.
+func (e *Engine) resumeReplay(ctx context.Context) error {
+	control, err := e.controlData(ctx)
+	if err != nil {
+		return err
+	}
+	for name, label := range standbyLimits {
+		rows, err := e.query(ctx, "SHOW "+name)
+		if err != nil {
+			return err
+		}
+		if driver.Number(control[label]) > driver.Number(rows[0][0]) {
+			e.Stop(ctx)
+			return errors.New("restarting with the primary's " + name)
+		}
+	}
+	e.Notice("replay was paused, and has been resumed, because a failover needs it")
+	_, err = e.query(ctx, "SELECT pg_wal_replay_resume()")
+	return err
 }
 
 // standbyLimits maps the settings that a standby must not have below its primary's to their labels in pg_controldata.

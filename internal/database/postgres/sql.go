@@ -17,7 +17,7 @@ import (
 )
 
 // connect opens a session of the manager's account at a member of this database. params are further connection parameters.
-func (e *Engine) connect(ctx context.Context, host, port, params string) (*pgconn.PgConn, error) {
+func (e *Engine) connect(ctx context.Context, host, port, params string, adjust ...func(*pgconn.Config)) (*pgconn.PgConn, error) {
 	cfg, err := pgconn.ParseConfig(fmt.Sprintf("host=%s port=%s user=%s dbname=postgres application_name=%[3]s %s", host, port, account, params))
 	if err != nil {
 		return nil, err
@@ -27,6 +27,9 @@ func (e *Engine) connect(ctx context.Context, host, port, params string) (*pgcon
 		"search_path": "pg_catalog", "statement_timeout": "0", "log_statement": "none", "idle_session_timeout": "0",
 		"default_transaction_isolation": "read committed", "default_transaction_read_only": "off",
 	})
+	for _, f := range adjust {
+		f(cfg)
+	}
 	ctx, cancel := context.WithTimeout(ctx, driver.HangTimeout)
 	defer cancel()
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
@@ -43,9 +46,7 @@ const tooManyConnections = "53300"
 // session returns the connection to the local server, opening it if necessary.
 func (e *Engine) session(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	if e.local == nil || e.local.IsClosed() {
-		ctx, done := e.Request(ctx)
-		e.local, err = e.connect(ctx, driver.Loopback, e.user.port, "sslmode=disable")
-		done()
+		e.local, err = e.forceLogin(ctx, "")
 	}
 	return e.local, err
 }
@@ -147,4 +148,12 @@ func identify(ctx context.Context, conn *pgconn.PgConn) (identity, error) {
 	}
 	timeline, _ := strconv.ParseUint(rows[0][1], 16, 32)
 	return identity{rows[0][0], uint32(timeline), parseLSN(rows[0][2])}, nil
+}
+
+// reason returns the server's message in err, without details such as port numbers that differ between attempts.
+func reason(err error) string {
+	if reply := (*pgconn.PgError)(nil); errors.As(err, &reply) {
+		return reply.Message
+	}
+	return err.Error()
 }

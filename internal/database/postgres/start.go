@@ -2,22 +2,14 @@ package postgres
 
 import (
 	"context"
-	"crypto/hmac"
-	"crypto/pbkdf2"
-	"crypto/rand"
-	"crypto/sha256"
-	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
@@ -54,7 +46,13 @@ func (e *Engine) create(ctx context.Context, m database.Monitor) error {
 	if wal, err := e.Data.Lstat("pg_wal"); err == nil && !wal.IsDir() {
 		return errors.New("pg_wal is a symbolic link, and replication needs it inside the data directory: move it there, and do not set POSTGRES_INITDB_WALDIR")
 	}
+	if err := e.readUserSettings(ctx); err != nil { // single-user mode needs the configuration file too
+		return err
+	}
 	if err := e.createAccount(ctx); err != nil {
+		return err
+	}
+	if err := e.unmarkStandby(); err != nil {
 		return err
 	}
 	return e.Save(driver.State{})
@@ -88,45 +86,6 @@ func (e *Engine) runUntilReady(ctx context.Context, env []string, args ...string
 			return err
 		}
 	}
-}
-
-// createAccount creates the managers' role in single-user mode, which needs none of the user's credentials.
-func (e *Engine) createAccount(ctx context.Context) error {
-	if err := e.removeLock(); err != nil {
-		return err
-	}
-	verifier, err := scramVerifier(e.Password) // statements can end up in logs and statistics
-	if err != nil {
-		return err
-	}
-	args := append([]string{"--single"}, e.args...)
-	for _, setting := range []string{
-		"exit_on_error=on", "synchronous_commit=local", "default_transaction_read_only=off",
-	} {
-		args = append(args, "-c", setting)
-	}
-	cmd := e.tool(ctx, "postgres", append(args, "postgres")...)
-	cmd.Stdout = io.Discard
-	cmd.Stdin = strings.NewReader(fmt.Sprintf("DO $$ BEGIN IF to_regrole('%[1]s') IS NULL THEN CREATE ROLE %[1]s; END IF; END $$\n"+
-		"ALTER ROLE %[1]s LOGIN SUPERUSER REPLICATION PASSWORD %s\n", account, quote(verifier)))
-	if err := e.Run(cmd, nil); err != nil {
-		return fmt.Errorf("create role %s: %w", account, err)
-	}
-	return nil
-}
-
-// scramVerifier returns a password as PostgreSQL stores it (RFC 5803).
-func scramVerifier(password string) (string, error) {
-	const iterations = 4096
-	salt := []byte(rand.Text())
-	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	key := func(name string) []byte {
-		mac := hmac.New(sha256.New, salted)
-		mac.Write([]byte(name))
-		return mac.Sum(nil)
-	}
-	stored, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key"))), err
 }
 
 // start starts the server with e.conninfo and e.sync unless it runs, and waits until it accepts connections. It starts a standby
@@ -182,8 +141,11 @@ func (e *Engine) awaitConnection(ctx context.Context) error {
 		}
 		if _, _, status := e.lockFile(); status == "ready" || status == "standby" { // earlier attempts would clutter the log
 			_, err := e.session(ctx)
-			if refusal := (*pgconn.PgError)(nil); errors.As(err, &refusal) && (refusal.Code == "3D000" || strings.HasPrefix(refusal.Code, "28")) {
-				return driver.Fatal(fmt.Errorf("the server refuses role %s on database postgres, which Holdfast needs: %s", account, refusal.Message))
+			if isRefusal(err) {
+				return driver.Fatal(fmt.Errorf("the server refuses role %s and all other known superusers: %w", account, err))
+			}
+			if err == nil && len(e.superusers) == 0 { // the account may be damaged before its first check
+				return e.rememberSuperusers(ctx)
 			}
 			if err == nil || driver.IsTimeout(err) {
 				return err
@@ -214,10 +176,15 @@ func (e *Engine) startStandby(ctx context.Context) error {
 	if e.Server != nil && !e.standby {
 		e.stopNow()
 	}
+	if e.promotedByHand() {
+		return errPromotedByHand
+	}
 	e.sync = noCommits
 	if e.Server == nil {
-		if err := e.WriteData(standbySignal, ""); err != nil {
-			return driver.Fatal(err)
+		for _, name := range []string{standbySignal, standbyMarker} { // in this order
+			if err := e.WriteData(name, ""); err != nil {
+				return driver.Fatal(err)
+			}
 		}
 	}
 	return e.start(ctx)

@@ -75,6 +75,10 @@ const (
 	preferredGrace = 3 * time.Second
 )
 
+// epochLimit bounds the epochs that are adopted from members. A status comes from inside a container, and must not make the epoch
+// overflow. The record's own epoch may pass the limit.
+const epochLimit = 1 << 53
+
 // Step advances db by at most one phase. It does not modify its arguments.
 func Step(db holdfast.Database, in Input) Result {
 	s := &stepper{Result: Result{Database: db}, in: in}
@@ -82,6 +86,12 @@ func Step(db holdfast.Database, in Input) Result {
 	if db.Forced != "" && (in.Stopped || !s.member(db.Forced).canSeal()) { // the operator decided for the situation then
 		s.db.Forced = ""
 		s.change(holdfast.DatabaseUnavailable, "the chosen member is not running", "cancel the forced promotion of database %s", db.Service)
+	}
+	for _, m := range in.Members {
+		if m.Status.Epoch > s.db.Epoch && m.Status.Epoch < epochLimit { // it would ignore all orders
+			s.db.Epoch = m.Status.Epoch + 1
+			s.change("", "node "+m.Name+" has seen a later one", "advance the epoch of database %s", db.Service)
+		}
 	}
 	switch {
 	case in.Stopped:
@@ -93,15 +103,26 @@ func Step(db holdfast.Database, in Input) Result {
 	case db.Primary != "":
 		s.lead()
 	}
+	s.assess()
 	return s.Result
 }
 
-// Reset returns db as it must be after the cluster state was restored from an older copy, since which up to epochs epochs may have
-// passed. Any member may have become the primary meanwhile, so all of them must be sealed.
-func Reset(db holdfast.Database, epochs uint64, now time.Time) holdfast.Database {
-	if db.Epoch += epochs; db.SystemID == "" {
+// skippedTimelines is how many timelines the first promotion after Reset leaves to promotions that the record has forgotten. Each
+// costs PostgreSQL a file.
+const skippedTimelines = 100
+
+// Reset returns db as it must be after the cluster state was restored from an older copy. epoch must be higher than any that was
+// used since. Any member may have become the primary meanwhile, so all of them must be sealed.
+func Reset(db holdfast.Database, epoch uint64, now time.Time) holdfast.Database {
+	if db.Epoch = epoch; db.SystemID == "" {
 		return db
 	}
+	// PostgreSQL's driver compares the histories of timelines with the same number. The other engines have only the number, so
+	// each restore of the same copy gets its own.
+	if db.Engine != holdfast.Postgres && !db.Since.IsZero() {
+		db.Timeline += uint32(max(now.Sub(db.Since), 0) / (10 * time.Second))
+	}
+	db.Risk, db.Remedies = "", nil
 	db.Phase, db.Since, db.Reason = holdfast.DatabaseSealing, now, "the cluster state was restored"
 	db.Primary, db.Replica, db.Open, db.Successor, db.Forced, db.Protected = "", "", false, "", "", true
 	for _, m := range db.Members {
@@ -171,7 +192,9 @@ func (s *stepper) explain(event holdfast.EventType, reason string) {
 func (s *stepper) stop() {
 	switch db := s.db; {
 	case db.Phase == holdfast.DatabasePromoting || db.Phase == holdfast.DatabaseDemoting:
-		s.seal("the service was stopped during a failover")
+		s.enter(holdfast.DatabaseSealing, "the service was stopped while its primary changed")
+		db.Replica, db.Successor = "", ""
+		s.change("", db.Reason, "seal the members of database %s", db.Service)
 	case db.Replica != "":
 		db.Replica, db.Open, db.Successor, db.Alone, db.Reason = "", false, "", time.Time{}, "the service is stopped"
 		s.change("", db.Reason, "close database %s", db.Service)
@@ -197,6 +220,9 @@ func (s *stepper) lead() {
 		s.demote("the primary's replica is stopping")
 		return
 	case primary.Replica == "" || primary.Stopping:
+		return
+	case s.reached(primary, holdfast.MemberSealed):
+		s.seal("the primary on node " + primary.Name + " needs a new timeline")
 		return
 	case db.Replica == "":
 		db.Replica, db.Reason = primary.Replica, "the primary is starting"
@@ -256,11 +282,15 @@ func (s *stepper) confirm(st holdfast.MemberStatus) {
 	}
 }
 
-// streaming returns the standbys that are caught up, and either staying or leaving.
-func (s *stepper) streaming(leaving bool) (nodes []string) {
+// follows reports whether m is a standby that is caught up.
+func (s *stepper) follows(m Member) bool {
+	return m.Status.State == holdfast.MemberStandby && m.Status.Position.Timeline == s.db.Timeline && m.Node != s.db.Primary && m.Replica != ""
+}
+
+// streaming returns the standbys that are caught up, either staying or leaving, and either at risk or not.
+func (s *stepper) streaming(leaving, atRisk bool) (nodes []string) {
 	for _, m := range s.in.Members {
-		follows := m.Status.State == holdfast.MemberStandby && m.Status.Position.Timeline == s.db.Timeline
-		if follows && m.Node != s.db.Primary && m.Replica != "" && m.Leaving == leaving && !m.Stopping {
+		if s.follows(m) && m.Leaving == leaving && (m.Status.Risk != "") == atRisk && !m.Stopping {
 			nodes = append(nodes, m.Node)
 		}
 	}
@@ -268,11 +298,18 @@ func (s *stepper) streaming(leaving bool) (nodes []string) {
 	return nodes
 }
 
-// chooseSync makes the streaming standbys the synchronous ones, and reports whether that started a new epoch.
+// chooseSync makes the streaming standbys the synchronous ones, and reports whether that started a new epoch. A failover needs
+// all of them, so one that is at risk is chosen only if commits would otherwise wait.
 func (s *stepper) chooseSync() bool {
-	db, want, why := s.db, s.streaming(false), "these standbys are streaming"
-	if len(want) == 0 && s.in.Standbys { // until its replacement has caught up
-		want = s.streaming(true)
+	db, why := s.db, "these standbys are streaming"
+	var want []string
+	for _, atRisk := range []bool{false, true} {
+		if len(want) == 0 {
+			want = s.streaming(false, atRisk)
+		}
+		if len(want) == 0 && s.in.Standbys { // until its replacement has caught up
+			want = s.streaming(true, atRisk)
+		}
 	}
 	if len(want) > 0 && !db.Alone.IsZero() {
 		db.Alone = time.Time{}
@@ -322,7 +359,7 @@ func (s *stepper) giveUpOnStandbys() bool {
 // switchOver moves the primary if an operator, a drain or an update asks for it. It first announces the successor in a new
 // epoch, which makes the primary write a checkpoint while it still serves.
 func (s *stepper) switchOver(primary Member) {
-	db, ready := s.db, s.streaming(false)
+	db, ready := s.db, s.streaming(false, false)
 	switch {
 	case db.Successor != "" && slices.Contains(ready, db.Successor) && db.Protected:
 		s.demote("switchover to node " + s.member(db.Successor).Name)
@@ -372,20 +409,26 @@ func (s *stepper) seal(why string) {
 // elect promotes the most advanced sealed member, once that is known to lose no acknowledged commit.
 func (s *stepper) elect() {
 	db := s.db
-	sealed := slices.DeleteFunc(slices.Clone(s.in.Members), func(m Member) bool { return !s.reached(m, holdfast.MemberSealed) })
+	sealed := slices.DeleteFunc(slices.Clone(s.in.Members), func(m Member) bool { return !s.electable(m) })
 	slices.SortStableFunc(sealed, s.preference)
-	missing := slices.DeleteFunc(slices.Clone(db.Voters), func(node string) bool { return s.reached(s.member(node), holdfast.MemberSealed) })
+	missing := slices.DeleteFunc(slices.Clone(db.Voters), func(node string) bool { return s.electable(s.member(node)) })
 	expected := slices.ContainsFunc(missing, func(node string) bool { return s.member(node).canSeal() })
 	switch {
 	case db.Protected && len(missing) == 0 && len(sealed) > 0 && sealed[0].Status.Position.Compare(db.Floor) >= 0:
 		s.promote(sealed[0], sealed, "it has all acknowledged commits")
-	case s.reached(s.member(db.Primary), holdfast.MemberSealed) && (!expected || s.due(db.Since.Add(sealPatience))):
+	case s.electable(s.member(db.Primary)) && (!expected || s.due(db.Since.Add(sealPatience))):
 		s.promote(sealed[0], sealed, "no member has a longer log")
 	case db.Forced != "" && s.reached(s.member(db.Forced), holdfast.MemberSealed):
 		s.promote(s.member(db.Forced), sealed, "forced by an operator; commits that it lacks are lost")
 	case s.due(db.Since.Add(sealPatience)):
 		s.explain(holdfast.DatabaseUnavailable, s.obstacle(missing))
 	}
+}
+
+// electable reports whether m is sealed, with a log that can be compared with the others. A timeline that the record has not
+// assigned comes from a promotion by hand, or from before a restore. Only after Reset may it be the current one.
+func (s *stepper) electable(m Member) bool {
+	return s.reached(m, holdfast.MemberSealed) && (m.Status.Position.Timeline <= s.db.Timeline || s.db.Primary == "" || s.db.SystemID == "")
 }
 
 // canSeal reports whether m can be expected to seal soon.
@@ -418,11 +461,31 @@ func (s *stepper) obstacle(missing []string) string {
 	return reason + ", which may have commits that no other member has"
 }
 
+// lastTimeline returns the highest timeline in use, given that of the member to promote. It ignores other members that claim to be
+// implausibly far ahead.
+func (s *stepper) lastTimeline(chosen uint32) uint32 {
+	jump := uint32(1 << 24) // Reset adds that many in five years
+	if s.db.Engine == holdfast.Postgres {
+		jump = 10 * skippedTimelines // each costs a file
+	}
+	known := max(s.db.Timeline, chosen)
+	last := known
+	for _, m := range s.in.Members {
+		if t := m.Status.Position.Timeline; t > last && t-known <= jump {
+			last = t
+		}
+	}
+	return last
+}
+
 func (s *stepper) promote(chosen Member, sealed []Member, why string) {
 	db, at := s.db, chosen.Status.Position
 	var sync []string // members that can follow without a rewind
+	db.Timeline = s.lastTimeline(at.Timeline)
+	if db.Primary == "" {
+		db.Timeline += skippedTimelines
+	}
 	for _, m := range sealed {
-		db.Timeline = max(db.Timeline, m.Status.Position.Timeline)
 		if p := m.Status.Position; m.Node != chosen.Node && p.Timeline == at.Timeline && p.Offset <= at.Offset {
 			sync = union(sync, []string{m.Node})
 		}

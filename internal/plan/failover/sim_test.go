@@ -41,7 +41,8 @@ type server struct {
 	running  bool
 	dead     bool // declared dead, whether it runs or not
 	leaving  bool
-	sees     int // index of the record that its agent has; goes back after a restart
+	stuck    bool // it answers its agent, but completes no orders until it restarts
+	sees     int  // index of the record that its agent has; goes back after a restart
 	orders   database.Orders
 	leading  bool
 	source   *server      // it replicates from there
@@ -79,6 +80,8 @@ type world struct {
 	durability holdfast.DatabaseDurability
 	stopped    bool
 	wiped      bool
+	lasting    bool // the run ends with operate
+	single     bool // scaled to one replica
 
 	commits int
 	acked   []int
@@ -114,9 +117,9 @@ func (w *world) address(node string) netip.Addr {
 }
 
 func (w *world) plan() {
-	in := failover.Input{Standbys: true, Durability: w.durability, Stopped: w.stopped, Now: w.now}
+	in := failover.Input{Standbys: !w.single, Durability: w.durability, Stopped: w.stopped, Now: w.now}
 	for _, s := range w.servers {
-		m := failover.Member{Node: s.node, Name: s.node, Leaving: s.leaving}
+		m := failover.Member{Node: s.node, Name: s.node, Leaving: s.leaving || w.single && s.node != w.db().Primary}
 		if s.dead {
 			m.Down = "the node is dead"
 		} else {
@@ -140,7 +143,7 @@ func (w *world) plan() {
 func (w *world) obey(s *server) {
 	db := w.records[s.sees]
 	o := database.OrdersFor(&db, s.node, w.address(db.Primary))
-	if !s.running || o.Epoch < s.epoch {
+	if !s.running || s.stuck || o.Epoch < s.epoch {
 		return
 	}
 	if o.Epoch != s.orders.Epoch {
@@ -348,6 +351,9 @@ func (w *world) run() error {
 			return w.err
 		}
 	}
+	if w.lasting {
+		return w.operate()
+	}
 	w.logf("all faults end")
 	for _, s := range w.servers {
 		if s.dead, s.leaving = false, false; !s.running {
@@ -355,11 +361,7 @@ func (w *world) run() error {
 		}
 	}
 	for range 400 {
-		for _, s := range w.servers {
-			for what := range stepKinds - 1 {
-				w.step(s, what)
-			}
-		}
+		w.round()
 		w.check()
 		if db := w.db(); db.Open && db.Protected && len(db.Voters) == len(w.servers)-1 {
 			return w.err
@@ -371,12 +373,83 @@ func (w *world) run() error {
 	return w.err
 }
 
+// round lets each part of the system make progress, without new writes.
+func (w *world) round() {
+	for _, s := range w.servers {
+		for what := range stepKinds - 1 {
+			w.step(s, what)
+		}
+	}
+}
+
+// operate lets the faults last, and adds some. An operator runs the commands that the record names, which must make the database
+// writable unless no copy is left.
+func (w *world) operate() error {
+	w.logf("the faults last")
+	for _, s := range w.servers {
+		switch w.random.IntN(6) {
+		case 0, 1:
+			s.running = false
+		case 2:
+			w.restart(s)
+			s.stuck, s.status = true, holdfast.MemberStatus{State: holdfast.MemberStarting}
+		}
+		s.dead = !s.running
+		w.logf("%s is dead: %v, stuck: %v", s.node, s.dead, s.stuck)
+	}
+	for range 4 * len(w.servers) {
+		for until := w.now.Add(25 * time.Second); w.now.Before(until); w.now = w.now.Add(time.Second) {
+			w.round()
+		}
+		switch db := w.db(); {
+		case db.Open && db.Alone.IsZero():
+			return w.err
+		case db.SystemID == "" && w.servers[0].dead: // it was never created
+			return w.err
+		case len(db.Remedies) == 0:
+			return fmt.Errorf("no remedy: %+v", db)
+		case !w.runCommand(db.Remedies[0].Command):
+			return w.err
+		}
+	}
+	return fmt.Errorf("the remedies lead nowhere: %+v", w.db())
+}
+
+// runCommand carries out a remedy, and reports whether this database continues.
+func (w *world) runCommand(command string) bool {
+	w.logf("$ %s", command)
+	db := w.db()
+	if slot, ok := strings.CutPrefix(command, "holdfast kill db."); ok {
+		w.restart(w.servers[slot[0]-'1'])
+	} else if node, ok := strings.CutPrefix(command, "holdfast db promote db --node "); ok {
+		if s := w.servers[node[0]-'a']; db.Open || s.dead || !failover.CanForce(s.reported.State) {
+			w.fail("%s is refused", command)
+		}
+		db.Forced = node
+		w.records = append(w.records, db)
+	} else if command == "holdfast scale db=1" {
+		w.single = true
+	} else {
+		if command != "holdfast db restore db --key FILE" || slices.ContainsFunc(w.servers, func(s *server) bool { return !s.dead && s.log != nil }) {
+			w.fail("%s gives up a running copy", command)
+		}
+		return false
+	}
+	return true
+}
+
 func TestNoAcknowledgedCommitIsLost(t *testing.T) {
 	t.Parallel()
 	acked, promotions := 0, uint32(0)
 	for seed := *firstSeed; seed < *firstSeed+uint64(*seeds); seed++ {
 		w := newWorld(seed, "")
-		if err := w.run(); err != nil {
+		err := w.run()
+		if err == nil && seed%3 == 0 {
+			w = newWorld(seed, "")
+			w.lasting = true
+			err = w.run()
+		}
+		if err != nil {
 			t.Fatalf("%s\n%v\nreplay with: go test ./internal/plan/failover -run Lost -seeds 1 -seed %d", strings.Join(w.trace[max(0, len(w.trace)-60):], "\n"), err, seed)
 		}
 		acked, promotions = acked+len(w.acked), promotions+w.db().Timeline-1

@@ -1,0 +1,98 @@
+package failover
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/holdfast/holdfast"
+)
+
+// assess records what an operator must know about the state after a step: its risk and its remedies.
+func (s *stepper) assess() {
+	db := s.db
+	var risk string
+	var remedies []holdfast.DatabaseRemedy
+	if !s.in.Stopped {
+		risk, remedies = s.risk(), s.remedies()
+	}
+	if risk == db.Risk && slices.Equal(remedies, db.Remedies) {
+		return
+	}
+	if db.Risk, db.Remedies = risk, remedies; len(s.Changes) == 0 {
+		s.change("", risk, "assess database %s", db.Service)
+	}
+}
+
+// risk returns why a voter could not be sealed and promoted now, or "".
+func (s *stepper) risk() string {
+	if !s.db.Open || !s.db.Protected {
+		return ""
+	}
+	for _, node := range s.db.Voters {
+		switch m := s.member(node); {
+		case !s.follows(m):
+			return "the standby on node " + m.Name + " is not streaming"
+		case m.Status.Risk != "":
+			return "the standby on node " + m.Name + " reports: " + m.Status.Risk
+		}
+	}
+	return ""
+}
+
+// CanForce reports whether an operator may force the promotion of a running member in this state.
+func CanForce(state holdfast.MemberState) bool {
+	return state == holdfast.MemberSealed || state == holdfast.MemberStandby || state == holdfast.MemberCatchingUp
+}
+
+// remedies returns the commands that lead out of a state in which clients or commits wait. Those that lose nothing come first.
+func (s *stepper) remedies() (all []holdfast.DatabaseRemedy) {
+	db := s.db
+	add := func(when, format string, args ...any) {
+		all = append(all, holdfast.DatabaseRemedy{When: when, Command: "holdfast " + fmt.Sprintf(format, args...)})
+	}
+	restart := func(m Member) {
+		if member := db.Member(m.Node); member != nil {
+			add("if the member on node "+m.Name+" makes no progress", "kill %s.%d", db.Service, member.Slot)
+		}
+	}
+	sealing := db.Phase == holdfast.DatabaseSealing
+	switch {
+	case db.Phase == holdfast.DatabaseDemoting, sealing && s.in.Now.Before(db.Since.Add(sealPatience)):
+		return nil // Step asks to be woken when these end
+	case !sealing && (db.Open || db.Replica != "" || db.SystemID == ""):
+		if !db.Alone.IsZero() {
+			add("to continue without a standby", "scale %s=1", db.Service)
+		}
+		if !db.Open && db.Replica != "" {
+			restart(s.member(db.Primary))
+		}
+		return all
+	}
+	for _, m := range s.in.Members {
+		done := m.Status.State == holdfast.MemberEmpty || s.reached(m, holdfast.MemberSealed) || !sealing && CanForce(m.Status.State)
+		if m.Replica != "" && !done {
+			restart(m)
+		}
+	}
+	candidates := slices.DeleteFunc(slices.Clone(s.in.Members), func(m Member) bool { return m.Replica == "" || !CanForce(m.Status.State) })
+	if len(candidates) == 0 {
+		add("if no member with a copy returns", "db restore %s --key FILE", db.Service)
+		return all
+	}
+	best := slices.MinFunc(candidates, func(a, b Member) int {
+		return cmp.Or(trueFirst(s.electable(a), s.electable(b)), trueFirst(s.reached(a, holdfast.MemberSealed), s.reached(b, holdfast.MemberSealed)), s.preference(a, b))
+	})
+	add("to promote a member although commits may be lost", "db promote %s --node %s", db.Service, best.Name)
+	return all
+}
+
+func trueFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return -1
+	}
+	return 1
+}
