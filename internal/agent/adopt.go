@@ -159,13 +159,13 @@ func (a *Agent) removeLog(replica string) {
 const heartbeatEvery = 30 * time.Second
 
 func (a *Agent) registerNode(ctx context.Context) error {
-	node := a.node
 	ranges, err := a.network.Ranges()
 	if err != nil {
 		return fmt.Errorf("register node: %w", err)
 	}
 	return a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		node.Started, node.Seen = a.now(), a.now()
+		node := snap.PermittedNode(a.node)
+		node.Started, node.Seen = a.now(), a.wall()
 		node.Ranges, node.VM = ranges, a.vm()
 		old, known := snap.Nodes.Get(node.ID)
 		if !known || old.Name != node.Name {
@@ -208,16 +208,17 @@ func nameIsFree(snap *store.Snapshot, node holdfast.Node) error {
 }
 
 // heartbeat refreshes the node's record periodically. It also does so as soon as the host's routes
-// change, because a user may just have removed a route that blocked a deployment.
+// change, because a user may just have removed a route that blocked a deployment, and when the
+// wall clock jumps, because other nodes read it from the record.
 func (a *Agent) heartbeat(ctx context.Context) error {
 	var ranges []netip.Prefix
-	for last := a.now(); pause.For(ctx, time.Second) == nil; {
+	for last := a.wall().Round(0); pause.For(ctx, time.Second) == nil; {
 		found, err := a.network.Ranges()
 		node, known := a.store.Snapshot().Nodes.Get(a.node.ID)
-		if a.now().Sub(last) < heartbeatEvery && (!known || node.VM == a.vm()) && (err != nil || slices.Equal(found, ranges)) {
+		if a.wall().Sub(last).Abs() < heartbeatEvery && (!known || node.VM == a.vm()) && (err != nil || slices.Equal(found, ranges)) {
 			continue
 		}
-		last, ranges = a.now(), found
+		last, ranges = a.wall().Round(0), found
 		if err == nil {
 			err = a.refreshNode(ctx, ranges)
 		}
@@ -235,7 +236,7 @@ func (a *Agent) refreshNode(ctx context.Context, ranges []netip.Prefix) error {
 			return holdfast.Errorf(holdfast.ErrNotFound, "node %s is not in the store", a.node.ID)
 		}
 		seen := *node
-		seen.Seen, seen.Ranges, seen.MemoryPressure, seen.VM = a.now(), ranges, a.memoryPressure(node), a.vm()
+		seen.Seen, seen.Ranges, seen.MemoryPressure, seen.VM = a.wall(), ranges, a.memoryPressure(node), a.vm()
 		tx.Put(&seen)
 		return nil
 	})

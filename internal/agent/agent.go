@@ -96,6 +96,9 @@ type Config struct {
 	// Names blocks until this node's DNS server has caught up with revision, or returns ctx's
 	// error. Each container waits for it before starting. Nil means no wait.
 	Names func(ctx context.Context, revision int64) error
+	// Sessions blocks until this node's session store accepts password, or returns ctx's error. Each
+	// container that uses the store waits for it before starting. Nil means no wait.
+	Sessions func(ctx context.Context, password string) error
 	// Unrouted calls AwaitUnrouted on another node, and returns when that does or the node is
 	// unreachable. Nil means that there are no other nodes.
 	Unrouted func(ctx context.Context, node, replica string)
@@ -110,9 +113,10 @@ type Config struct {
 	// MemoryAvailable returns the machine's available memory in bytes. Nil disables the detection
 	// of memory pressure.
 	MemoryAvailable func() (int64, error)
-	PoolMin         int // prewarmed sandboxes when idle
-	PoolMax         int // prewarmed sandboxes during a burst of starts
-	Now             func() time.Time
+	PoolMin         int              // prewarmed sandboxes when idle
+	PoolMax         int              // prewarmed sandboxes during a burst of starts
+	Now             func() time.Time // the cluster's time
+	Wall            func() time.Time // the machine's clock, which the runtime uses; default Now
 	Log             *slog.Logger
 }
 
@@ -127,11 +131,13 @@ type Agent struct {
 	lease    Lease
 	names    func(ctx context.Context, revision int64) error
 	unrouted func(ctx context.Context, node, replica string)
+	sessions func(ctx context.Context, password string) error
 	apparmor *apparmor.Node
 	memory   func() (left int64, err error)
 	dataDir  string
 	runDir   string
 	now      func() time.Time
+	wall     func() time.Time
 	log      *slog.Logger
 	pool     *pool
 	freezer  *Freezer
@@ -153,10 +159,13 @@ func New(cfg Config) *Agent {
 	if cfg.VM == nil {
 		cfg.VM = func() holdfast.Accelerator { return "" }
 	}
+	if cfg.Wall == nil {
+		cfg.Wall = cfg.Now
+	}
 	return &Agent{
 		node: cfg.Node, store: cfg.Store, runtime: cfg.Runtime, images: cfg.Images, network: cfg.Network,
 		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, unrouted: cfg.Unrouted, apparmor: cfg.AppArmor, memory: cfg.MemoryAvailable,
-		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, log: cfg.Log,
+		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, wall: cfg.Wall, sessions: cfg.Sessions, log: cfg.Log,
 		pool:    newPool(cfg.Runtime, cfg.Network, cfg.Log, cfg.PoolMin, cfg.PoolMax),
 		reports: newReporter(cfg.Store, cfg.Log),
 		freezer: cfg.Freezer,
@@ -167,6 +176,17 @@ func New(cfg Config) *Agent {
 		applied: progress{moved: make(chan struct{})},
 		tasks:   map[string]*task{},
 	}
+}
+
+// clusterTime converts a time that the runtime has read from the machine's clock.
+func (a *Agent) clusterTime(t time.Time) time.Time {
+	if t.IsZero() {
+		return t
+	}
+	if off := a.now().Round(0).Sub(a.wall()); off.Abs() > time.Second {
+		return t.Add(off)
+	}
+	return t
 }
 
 // Adopted is closed once the statuses of this node's replicas reflect what happened since the

@@ -126,7 +126,7 @@ func TestDuplicateNodeNameIsRejected(t *testing.T) {
 		id, name string
 		ok       bool
 	}{{"b", "two", true}, {"b", "one", false}, {"new", "two", false}, {"b", "three", true}, {"b", "four", true}, {"twin", "one", true}} {
-		a := &Agent{node: holdfast.Node{ID: tt.id, Name: tt.name}, store: state, network: &netRecorder{}, now: time.Now}
+		a := &Agent{node: holdfast.Node{ID: tt.id, Name: tt.name}, store: state, network: &netRecorder{}, now: time.Now, wall: time.Now}
 		a.vm = func() holdfast.Accelerator { return "" }
 		if err := a.registerNode(t.Context()); (err == nil) != tt.ok || err != nil && !errors.Is(err, holdfast.ErrConflict) {
 			t.Errorf("%s as %s: %v", tt.id, tt.name, err)

@@ -63,7 +63,7 @@ func (p *pool) pop() (container.Sandbox, bool) {
 func (p *pool) prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
 	sandbox, err := p.runtime.Prewarm(ctx, opt)
 	if err != nil {
-		return container.Sandbox{}, fmt.Errorf("park sandbox: %w", err)
+		return container.Sandbox{}, err
 	}
 	if opt.HostNet || opt.NetOf != "" {
 		return sandbox, nil

@@ -379,8 +379,14 @@ func (t *task) parkOptions() container.SandboxOptions {
 }
 
 // waitPeers waits until this node's rules and DNS are up to date, so that the replica can resolve
-// and reach existing services, including its dependencies.
+// and reach existing services, including its dependencies and the session store.
 func (t *task) waitPeers(ctx context.Context) error {
+	space := t.agent.store.Snapshot().KeyspaceOf(&t.replica, &t.spec)
+	if s := t.spec.Sessions; space != nil && s != nil && s.InStore() && t.agent.sessions != nil {
+		if err := t.agent.sessions(ctx, space.Password); err != nil {
+			return err
+		}
+	}
 	if mode := t.spec.NetworkMode; mode == "host" || mode == "none" {
 		return nil
 	}
@@ -512,7 +518,7 @@ func (t *task) startContainer(ctx context.Context) error {
 		return err
 	}
 	t.started = true
-	t.status.Started, t.status.PID = status.Started, status.PID
+	t.status.Started, t.status.PID = t.agent.clusterTime(status.Started), status.PID
 	return nil
 }
 

@@ -164,7 +164,7 @@ func (t *task) killed(ctx context.Context) (container.Status, bool) {
 	for wait := firstRetry; ; wait = min(2*wait, lastRetry) {
 		switch err := t.agent.runtime.Kill(ctx, t.replica.ID); {
 		case errors.Is(err, holdfast.ErrNotFound):
-			return container.Status{ExitCode: 128 + int(syscall.SIGKILL), Finished: t.agent.now()}, true
+			return container.Status{ExitCode: 128 + int(syscall.SIGKILL), Finished: t.agent.wall()}, true
 		case err != nil:
 			t.log.Warn("kill container", "err", err)
 		}
@@ -216,7 +216,7 @@ func (t *task) lost() (holdfast.State, string) {
 
 func (t *task) fillExit(found container.Status) {
 	t.status.Ready = false
-	t.status.ExitCode, t.status.OOM, t.status.Finished = found.ExitCode, found.OOM, found.Finished
+	t.status.ExitCode, t.status.OOM, t.status.Finished = found.ExitCode, found.OOM, t.agent.clusterTime(found.Finished)
 	if found.Fenced {
 		t.status.Fault = holdfast.PlatformFault
 	}

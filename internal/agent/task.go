@@ -112,7 +112,7 @@ var prepareSteps = []step{
 	{"mount volumes", (*task).prepareVolumes},
 	{"prepare database", (*task).prepareDatabase},
 	{"prepare game server", (*task).prepareGameServer},
-	{"park sandbox", (*task).takeSandbox},
+	{"get a sandbox", (*task).takeSandbox},
 	{"write files", (*task).writeFiles},
 	{"wait for names", (*task).waitPeers},
 }
@@ -198,7 +198,7 @@ func (t *task) adopt(last holdfast.Status, found container.Status) (life func(co
 		}
 	}
 	if last.State.Before(holdfast.Starting) {
-		t.status.Started, t.status.PID = found.Started, found.PID
+		t.status.Started, t.status.PID = t.agent.clusterTime(found.Started), found.PID
 		t.report(holdfast.Starting, t.startingReason())
 	}
 	return t.supervise

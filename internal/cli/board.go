@@ -157,13 +157,16 @@ func phaseText(s *api.ServiceView) string {
 }
 
 // fact is one line of the plain progress log. It is printed when the text for its key changes.
-type fact struct{ key, text string }
+type fact struct {
+	key, text string
+	routine   bool // a step that normally passes quickly, and is printed only if it does not
+}
 
 // facts returns the current lines of the plain progress log.
 func (b *progressView) facts() []fact {
 	var out []fact
 	for _, j := range b.jobs {
-		out = append(out, fact{"job " + j.name, j.fact()})
+		out = append(out, fact{"job " + j.name, j.fact(), false})
 	}
 	if b.view == nil {
 		return out
@@ -171,9 +174,10 @@ func (b *progressView) facts() []fact {
 	for i := range b.view.Services {
 		s := &b.view.Services[i]
 		for _, r := range s.Replicas {
-			out = append(out, fact{r.ID, replicaFact(s, r)})
+			notable := replicaState(r) == "ready" || r.Status.State == holdfast.Failed || r.WaitsForClients()
+			out = append(out, fact{r.ID, replicaFact(s, r), !notable})
 		}
-		out = append(out, fact{"service " + s.Name, b.serviceFact(s)})
+		out = append(out, fact{"service " + s.Name, b.serviceFact(s), s.Verdict.State == api.VerdictPending && s.Verdict.Reason == "" && !s.Paused})
 	}
 	return out
 }

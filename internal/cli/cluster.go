@@ -92,7 +92,10 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 				}
 			}
 			for _, n := range v.Nodes {
-				if n.Status.Dead() {
+				if n.Status.IsDegraded() {
+					a.printf("degraded  %s: %s\n", n.Name, n.Status.Degraded.Reason)
+				}
+				if n.Status.Dead() && !n.Status.Evicted {
 					a.printf("dead      %s\n", n.Name)
 				}
 			}

@@ -138,22 +138,18 @@ func (a *app) dbStatusCommand() *cobra.Command {
 
 func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 	db, st := s.Database, a.outStyle()
-	summary, advice := st.green("protected")+": each commit is on two nodes, and failover is automatic", ""
+	summary := st.green("protected") + ": each commit is on two nodes, and failover is automatic"
 	switch {
 	case !db.Open:
 		summary = st.red("unavailable") + ": " + db.Reason
-		if db.Phase == holdfast.DatabaseSealing || db.Replica == "" && !s.Stopped && len(db.Members) > 1 {
-			advice = "to promote a member although commits may be lost: holdfast db promote " + s.Name + " --node NODE"
-		}
 	case !slices.ContainsFunc(s.Replicas, isPrimary):
 		summary = st.red("unavailable") + ": the primary is not ready"
 	case !db.Protected:
 		summary = st.yellow("unprotected") + ": commits are on one node only, so there is no automatic failover"
 	case !db.Alone.IsZero():
 		summary = st.red("blocked") + ": commits wait for a standby"
-	}
-	if !db.Alone.IsZero() {
-		advice = "to continue without a standby: holdfast scale " + s.Name + "=1"
+	case db.Risk != "":
+		summary = st.yellow("at risk") + ": a failover would not succeed, because " + db.Risk
 	}
 	a.printf("%s (%s, timeline %d) is %s\n", s.Name, strings.TrimSpace(string(db.Engine)+" "+db.Version), db.Timeline, summary)
 	t := newTable("SLOT", "NODE", "ROLE", "SYNC", "LAG", "DETAIL")
@@ -168,10 +164,11 @@ func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 	if err := t.write(a.Stdout); err != nil {
 		return err
 	}
-	for _, line := range []string{a.backupLine(s), advice} {
-		if line != "" {
-			a.printf("%s\n", line)
-		}
+	if line := a.backupLine(s); line != "" {
+		a.printf("%s\n", line)
+	}
+	for _, r := range db.Remedies {
+		a.printf("%s: %s\n", r.When, r.Command)
 	}
 	return nil
 }
@@ -198,7 +195,7 @@ func memberRole(s *api.ServiceView, node string) (role, detail string) {
 		case st.State == holdfast.MemberSealed:
 			return string(st.State), "its log ends at " + s.Database.Engine.Position(st.Position)
 		default:
-			return string(st.State), cmp.Or(st.Detail, st.Warning)
+			return string(st.State), cmp.Or(st.Detail, st.Risk, st.Warning)
 		}
 	}
 	return "down", detail

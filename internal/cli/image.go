@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"os"
 	"slices"
@@ -194,12 +193,13 @@ func (a *app) imageImportCommand() *cobra.Command {
 			if len(given) > 1 {
 				ref = given[1]
 			}
-			in := io.NopCloser(a.Stdin)
+			in := a.Stdin
 			if given[0] != "-" {
 				f, err := os.Open(given[0])
 				if err != nil {
 					return usage("import: %s", err)
 				}
+				defer f.Close()
 				in = f
 			}
 			screen := a.show("images")

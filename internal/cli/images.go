@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -11,10 +12,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // parallelImages is how many images are got at a time: builds use all cores by themselves.
@@ -220,7 +224,7 @@ func (a *app) buildAndImport(ctx context.Context, src holdfast.ImageSource, f up
 		img, err = a.kept(ctx, built.Ref, f)
 	} else {
 		img, err = a.sendImage(ctx, built.Ref, !f.dryRun, built.Tar, change)
-		detail = size(img.SizeBytes)
+		detail, err = size(img.SizeBytes), errors.Join(err, built.Tar.Close())
 	}
 	if err == nil && !f.dryRun {
 		err = a.tag(ctx, img, src.Names())
@@ -250,23 +254,54 @@ func (a *app) tag(ctx context.Context, img api.Image, names []string) error {
 	return nil
 }
 
-// sendImage sends a tar to the agent, shows how far it has come, and closes it.
-func (a *app) sendImage(ctx context.Context, ref string, hold bool, tar io.ReadCloser, change func(func(*job))) (api.Image, error) {
-	sent := &countingReader{r: tar, tell: func(n, total int64) {
-		change(func(j *job) {
-			j.detail, j.current, j.total = "sending it to the agent", n, total
-			if n == total {
-				j.detail, j.total = "unpacking", 0 // a bar that is full would look as if it hung
-			}
-		})
-	}}
-	if f, ok := tar.(*os.File); ok {
-		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-			sent.total = info.Size()
+// uploadAttempts is how often sendImage tries. Its pauses double from one second, so together they last about reconnectFor.
+const uploadAttempts = 6
+
+// sendImage sends a tar to the agent and shows how far it has come. If the connection breaks, it starts again, unless the tar can
+// be read only once. An agent closes remote connections when it restarts, or loses quorum for a moment.
+func (a *app) sendImage(ctx context.Context, ref string, hold bool, tar io.Reader, change func(func(*job))) (api.Image, error) {
+	whole := rereadable(tar)
+	for attempt := 1; ; attempt++ {
+		sent := &countingReader{r: tar, tell: func(n, total int64) {
+			change(func(j *job) {
+				j.detail, j.current, j.total = "sending it to the agent", n, total
+				if n == total {
+					j.detail, j.total = "unpacking", 0 // a bar that is full would look as if it hung
+				}
+			})
+		}}
+		if whole != nil { // the transport may still be reading the previous attempt's reader
+			sent.r, sent.total = io.NewSectionReader(whole, 0, whole.Size()), whole.Size()
+		}
+		img, err := a.api().Import(ctx, ref, hold, sent)
+		if !errors.Is(err, holdfast.ErrUnavailable) || attempt == 1 && !hold && !sent.began.Load() { // only a deployment waits for an agent
+			return img, err
+		}
+		if whole == nil || attempt == uploadAttempts {
+			return img, fmt.Errorf("the image upload was interrupted (check the network and holdfast node ls, then run the command again): %w", err)
+		}
+		change(func(j *job) { j.detail, j.total = "the upload was interrupted; trying again", 0 })
+		if err := pause.For(ctx, time.Second<<(attempt-1)); err != nil {
+			return img, err
 		}
 	}
-	img, err := a.api().Import(ctx, ref, hold, sent)
-	return img, errors.Join(err, tar.Close())
+}
+
+// rereadable returns the unread part of r if r is a regular file or in memory, or else nil.
+func rereadable(r io.Reader) *io.SectionReader {
+	switch r := r.(type) {
+	case *bytes.Reader:
+		return io.NewSectionReader(r, r.Size()-int64(r.Len()), int64(r.Len()))
+	case *os.File:
+		info, err := r.Stat()
+		if err != nil || !info.Mode().IsRegular() {
+			return nil
+		}
+		if at, err := r.Seek(0, io.SeekCurrent); err == nil {
+			return io.NewSectionReader(r, at, info.Size()-at)
+		}
+	}
+	return nil
 }
 
 // countingReader tells how much was read, of how much; 0 when that is not known. It hides Close, and File's other
@@ -275,9 +310,11 @@ type countingReader struct {
 	r        io.Reader
 	n, total int64
 	tell     func(n, total int64)
+	began    atomic.Bool
 }
 
 func (c *countingReader) Read(p []byte) (int, error) {
+	c.began.Store(true)
 	n, err := c.r.Read(p)
 	c.n += int64(n)
 	c.tell(c.n, c.total)

@@ -3,6 +3,12 @@ package cli
 import (
 	"context"
 	"errors"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -148,5 +154,56 @@ func TestEqualImagesAreBuiltOnce(t *testing.T) {
 	r.ok("up")
 	if builds.Load() != 1 {
 		t.Errorf("%d builds", builds.Load())
+	}
+}
+
+// breakFirstUpload puts a proxy before the agent that closes the connection during the first image upload.
+func (r *rig) breakFirstUpload() {
+	socket := filepath.Join(filepath.Dir(r.agent.Socket), "p")
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	agent := &httputil.ReverseProxy{
+		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: "agent"}) },
+		Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", r.agent.Socket) }},
+	}
+	var broken atomic.Bool
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if strings.HasSuffix(req.URL.Path, "/import") && !broken.Swap(true) {
+			req.Body.Read(make([]byte, 1))
+			panic(http.ErrAbortHandler)
+		}
+		agent.ServeHTTP(w, req)
+	})}
+	go server.Serve(l)
+	r.t.Cleanup(func() { server.Close() })
+	r.vars["HOLDFAST_SOCKET"] = socket
+}
+
+func TestUpRepeatsAnInterruptedUpload(t *testing.T) {
+	r := newRig(t)
+	r.agent.World.Run(t)
+	r.project = needy()
+	if err := os.WriteFile("image.tar", []byte("the whole image"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.env.Build = func(_ context.Context, src holdfast.ImageSource, _ BuildOptions) (Built, error) {
+		tar, err := os.Open("image.tar")
+		return Built{Ref: src.Ref + ":built", Tar: tar}, err
+	}
+	r.breakFirstUpload()
+	r.ok("up")
+	if img, err := r.agent.Client.Image(t.Context(), "holdfast.local/arcade/api:built"); err != nil || img.SizeBytes != int64(len("the whole image")) {
+		t.Errorf("the agent has %+v, %v", img, err)
+	}
+}
+
+func TestInterruptedUploadFromAPipeIsExplained(t *testing.T) {
+	r := newRig(t)
+	r.env.Stdin = strings.NewReader("an image")
+	r.breakFirstUpload()
+	if got := r.run("image", "import", "-", "tools:1"); got.code == 0 || !strings.Contains(got.errout, "the image upload was interrupted") {
+		t.Errorf("%+v", got)
 	}
 }

@@ -23,9 +23,10 @@ type live struct {
 	tty  bool
 	view progressView
 
-	drawn int               // lines on the terminal
-	frame int               // spinner frame
-	told  map[string]string // last printed text of each plain log line, by key
+	drawn int                  // lines on the terminal
+	frame int                  // spinner frame
+	told  map[string]string    // last printed text of each plain log line, by key
+	held  map[string]time.Time // since when a routine line has been due, by key
 	stop  chan struct{}
 	done  chan struct{}
 }
@@ -37,7 +38,7 @@ const frameTime = 100 * time.Millisecond
 func (a *app) show(title string) *live {
 	l := &live{
 		w: a.Stderr, now: a.Now, st: a.errStyle(), tty: isTerminal(a.Stderr) && a.Getenv("TERM") != "dumb" && !a.json && !a.plain,
-		told: map[string]string{}, stop: make(chan struct{}), done: make(chan struct{}),
+		told: map[string]string{}, held: map[string]time.Time{}, stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	if a.quiet {
 		l.w, l.tty = io.Discard, false
@@ -49,10 +50,6 @@ func (a *app) show(title string) *live {
 
 func (l *live) animate() {
 	defer close(l.done)
-	if !l.tty {
-		<-l.stop
-		return
-	}
 	tick := time.NewTicker(frameTime)
 	defer tick.Stop()
 	for {
@@ -60,10 +57,7 @@ func (l *live) animate() {
 		case <-l.stop:
 			return
 		case <-tick.C:
-			l.mu.Lock()
-			l.frame++
-			l.drawLocked()
-			l.mu.Unlock()
+			l.update(func(*progressView) { l.frame++ })
 		}
 	}
 }
@@ -77,7 +71,7 @@ func (l *live) update(change func(b *progressView)) {
 		l.drawLocked()
 		return
 	}
-	l.printFactsLocked()
+	l.printFactsLocked(routineDelay)
 }
 
 // known marks the state in v as already printed, so that the plain log only shows changes.
@@ -126,12 +120,22 @@ func (l *live) drawLocked() {
 	_, _ = io.WriteString(l.w, b.String())
 }
 
-// printFactsLocked prints each fact whose text changed, with the time since the start.
-func (l *live) printFactsLocked() {
+// routineDelay is how long the plain log holds back routine steps.
+const routineDelay = 5 * time.Second
+
+// printFactsLocked prints each fact whose text changed, with the time since the start. It holds routine ones back for delay.
+func (l *live) printFactsLocked(delay time.Duration) {
 	for _, f := range l.view.facts() {
 		if l.told[f.key] == f.text {
 			continue
 		}
+		if _, ok := l.held[f.key]; !ok {
+			l.held[f.key] = l.now()
+		}
+		if f.routine && l.now().Sub(l.held[f.key]) < delay {
+			continue
+		}
+		delete(l.held, f.key)
 		l.told[f.key] = f.text
 		fmt.Fprintf(l.w, "%7s  %s\n", age(l.now().Sub(l.view.started)), f.text)
 	}
@@ -145,5 +149,7 @@ func (l *live) close() {
 	defer l.mu.Unlock()
 	if l.tty {
 		l.drawLocked()
+	} else {
+		l.printFactsLocked(0)
 	}
 }

@@ -42,15 +42,21 @@ func (a *app) printNodes(v api.ClusterView) error {
 	if a.json {
 		return a.printJSON(v.Nodes)
 	}
-	t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION", "VM")
+	t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION", "VM", "PROBLEM")
 	for _, n := range v.Nodes {
-		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version, string(n.VM))
+		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version, string(n.VM), n.Status.Degraded.Reason)
 	}
-	return t.omitEmpty("VM").write(a.Stdout)
+	return t.omitEmpty("VM").omitEmpty("PROBLEM").write(a.Stdout)
 }
 
 func nodeState(n api.NodeView) string {
 	state := string(cmp.Or(n.Status.Liveness, holdfast.Alive))
+	switch {
+	case n.Status.Evicted:
+		state = "degraded, evicted"
+	case n.Status.IsDegraded():
+		state += ", degraded"
+	}
 	if n.Status.Drained {
 		state += ", drained"
 	} else if n.Status.Withdrawn() {

@@ -7,11 +7,13 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/plan/skew"
 	"github.com/holdfast/holdfast/internal/provision"
 )
@@ -56,6 +58,7 @@ func (n *nodeAdd) preflight(ctx context.Context) error {
 			}
 		}
 	}
+	n.checkSessionPorts()
 	return nil
 }
 
@@ -226,8 +229,8 @@ func (n *nodeAdd) listen(m *machine) (err error) {
 	return nil
 }
 
-// dialPeers checks that m can connect to the other machines and to the cluster's live members.
-func (n *nodeAdd) dialPeers(m *machine) error {
+// peersOf returns the names of the other machines and of the cluster's live members that m must connect to, by their cluster ports.
+func (n *nodeAdd) peersOf(m *machine) map[provision.Target]string {
 	peers := map[provision.Target]string{}
 	for _, other := range n.machines {
 		if other != m && (!m.isNode() || !other.isNode()) {
@@ -239,7 +242,12 @@ func (n *nodeAdd) dialPeers(m *machine) error {
 			peers[provision.Target{Address: net.JoinHostPort(node.Address.String(), fmt.Sprint(node.Port))}] = node.Name
 		}
 	}
-	for peer, name := range peers {
+	return peers
+}
+
+// dialPeers checks that m can connect to its peers.
+func (n *nodeAdd) dialPeers(m *machine) error {
+	for peer, name := range n.peersOf(m) {
 		if err := m.host.Dial(peer); err != nil {
 			_, port, _ := net.SplitHostPort(peer.Address)
 			return holdfast.Errorf(holdfast.ErrUnavailable, "cannot connect to %s: %v; allow TCP port %s between the machines in their firewalls, "+
@@ -247,6 +255,40 @@ func (n *nodeAdd) dialPeers(m *machine) error {
 		}
 	}
 	return nil
+}
+
+// checkSessionPorts warns of each session store port that is taken or blocked. That is no error, because sessions also work through the
+// cluster port. It replaces the machines' listeners, so it comes last.
+func (n *nodeAdd) checkSessionPorts() {
+	warnings := []error{n.onEach(func(m *machine) (err error) {
+		if m.isNode() {
+			return nil
+		}
+		if m.greeting, err = m.host.Listen(sessionAddress(m.facts.Listen)); err != nil {
+			m.greeting = ""
+		}
+		return err
+	}), n.onEach(func(m *machine) error {
+		for peer, name := range n.peersOf(m) {
+			peer.Address = sessionAddress(peer.Address)
+			// A node listens only while a service uses sessions, so its refusal shows that the port is open.
+			if err := m.host.Dial(peer); err != nil && (peer.Greeting != "" || !strings.Contains(err.Error(), "connection refused")) {
+				return fmt.Errorf("cannot connect to %s: %w", name, err)
+			}
+		}
+		return nil
+	})}
+	if err := errors.Join(warnings...); err != nil {
+		n.note("%s the session store's port is taken or blocked. Sessions will be slower, and fail while an agent is down. "+
+			"Allow the port between the machines in their firewalls.\n%v", n.errStyle().yellow("warning:"), err)
+	}
+}
+
+// sessionAddress returns the address of the session store of the node whose cluster port is at address.
+func sessionAddress(address string) string {
+	host, port, _ := net.SplitHostPort(address) // the agent's flags were validated
+	number, _ := strconv.Atoi(port)
+	return net.JoinHostPort(host, strconv.Itoa(number+cluster.SessionPortOffset))
 }
 
 // findEndpoints finds the endpoint of each machine. Only the first node of a new cluster must have one.

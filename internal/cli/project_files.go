@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/holdfast/holdfast"
@@ -41,7 +40,7 @@ func (a *app) sendFiles(ctx context.Context, screen *live, p *compose.Project, f
 		img, err := a.kept(ctx, ref, f)
 		if errors.Is(err, holdfast.ErrNotFound) {
 			change := screen.start("copy project files")
-			img, err = a.sendImage(ctx, ref, !f.dryRun, io.NopCloser(bytes.NewReader(images[ref])), change)
+			img, err = a.sendImage(ctx, ref, !f.dryRun, bytes.NewReader(images[ref]), change)
 			screen.finish(change, size(img.SizeBytes), jobError(ctx, err))
 		}
 		if err != nil {

@@ -340,8 +340,10 @@ func reasonOf(r api.ReplicaView) string {
 	switch {
 	case r.WaitsForClients():
 		return "waiting for " + clientsOf(r)
+	case r.Status.Reason == stateOf(r): // a database member's reason begins with its own state
+		return ""
 	case r.Status.Reason != "":
-		return r.Status.Reason
+		return strings.TrimPrefix(r.Status.Reason, stateOf(r)+": ")
 	case r.InFlight > 0:
 		return plural(r.InFlight, "request") + " in flight"
 	case r.Desired == holdfast.Stop:

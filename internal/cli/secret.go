@@ -32,7 +32,8 @@ func (a *app) secretCommand() *cobra.Command {
 	cmd.AddCommand(s.write(true, &cobra.Command{
 		Use: "create NAME [FILE|-]", Short: "Create a secret from a file or from standard input",
 		Long: "Without --app, any app may mount it when a user with access to all apps deploys it. The secret of a user who is\n" +
-			"limited to some apps is limited to those. On a terminal, the command asks for the content.",
+			"limited to some apps is limited to those, and its name must begin with APP_. On a terminal, the command asks for\n" +
+			"the content.",
 		Example: "  openssl rand -hex 16 | holdfast secret create db_password --app shop\n" +
 			"  holdfast secret create --config nginx nginx.conf",
 	}), s.write(false, &cobra.Command{

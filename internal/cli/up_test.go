@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
@@ -72,6 +73,30 @@ func TestUpProgressLog(t *testing.T) {
 	if strings.Contains(again, "(release 1): ready") {
 		t.Errorf("the second log tells of what was there:\n%s", again)
 	}
+}
+
+func TestProgressLogOmitsQuickSteps(t *testing.T) {
+	var log strings.Builder
+	now := time.Unix(0, 0)
+	l := &live{w: &log, now: func() time.Time { return now }, told: map[string]string{}, held: map[string]time.Time{}, view: progressView{started: now}}
+	for _, step := range []struct {
+		after  time.Duration
+		status holdfast.Status
+	}{
+		{0, holdfast.Status{State: holdfast.Preparing}},
+		{time.Second, holdfast.Status{State: holdfast.Starting, Reason: "starting"}},
+		{routineDelay, holdfast.Status{State: holdfast.Starting, Reason: "starting: creating the database"}},
+		{time.Second, holdfast.Status{State: holdfast.Starting, Reason: "starting"}},
+		{routineDelay, holdfast.Status{State: holdfast.Starting, Reason: "starting"}},
+		{time.Second, holdfast.Status{State: holdfast.Failed, ExitCode: 1}},
+	} {
+		now = now.Add(step.after)
+		var s api.ServiceView
+		s.Name, s.Desired, s.Verdict.State, s.Replicas = "db", 1, api.VerdictPending, make([]api.ReplicaView, 1)
+		s.Replicas[0].ID, s.Replicas[0].Slot, s.Replicas[0].Release, s.Replicas[0].Status = "r", 1, 1, step.status
+		l.update(func(b *progressView) { b.view = &api.AppView{Services: []api.ServiceView{s}} })
+	}
+	golden(t, "progress-log.txt", log.String())
 }
 
 func TestUpFailures(t *testing.T) {

@@ -30,7 +30,7 @@ func (d *process) api(
 		vols = d.volumes.ClusterWide(forwarder)
 	}
 	return server.New(server.Config{
-		State: d.state, Engine: replicas,
+		State: d.state, Engine: replicas, Now: d.clock.Now,
 		Images: d.images, Volumes: vols, Stale: d.peer.Quorum.Stale, Recovery: recoverer,
 		Router: gatewayproc.Router{State: d.state, NodeID: d.node.ID}, Metrics: d.peer.Metrics(), Info: d.info, Cluster: d.cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
@@ -73,7 +73,8 @@ func (d *process) basicInfo() api.Info {
 
 func (d *process) info() api.Info {
 	info := d.basicInfo()
-	info.Problems = slices.Concat(d.peer.Warnings.All(), doctor.Problems(d.state.Snapshot(), d.node.ID, d.volumeStore))
+	snap := d.state.Snapshot()
+	info.Problems = slices.Concat(d.peer.Warnings.All(), doctor.Problems(snap, d.node.ID, d.volumeStore), doctor.IgnoredSettings(snap, d.node))
 	if d.cfg.HTTP != "off" {
 		info.Gateway = []string{d.cfg.HTTP}
 	}

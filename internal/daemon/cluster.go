@@ -19,7 +19,9 @@ func (d *process) openCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if d.cluster, err = membership.Open(ctx, d.cfg.membership(d.node.ID), addr); err != nil {
+	cfg := d.cfg.membership(d.node.ID)
+	cfg.Now = d.clock.Now
+	if d.cluster, err = membership.Open(ctx, cfg, addr); err != nil {
 		return err
 	}
 	d.node.Address, d.node.Port = addr.Addr(), addr.Port()

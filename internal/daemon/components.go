@@ -32,7 +32,7 @@ func (cfg Config) membership(nodeID string) membership.Config {
 		NodeID: nodeID, NodeName: cfg.NodeName, Version: Version, DataDir: cfg.DataDir,
 		EpochFile: cfg.epochFile(), SessionDir: cfg.sessionStore().Dir(),
 		Join: cfg.Join, Token: cfg.Token, Members: cfg.Members, Etcd: cfg.externalEtcd(),
-		NodePaths: []string{images.PeerPath, unroutedPath, backup.Path}, WorkerView: stateview.Worker, Log: cfg.Log,
+		NodePaths: []string{images.PeerPath, unroutedPath, reachesPath, backup.Path}, WorkerView: stateview.Worker, Log: cfg.Log,
 	}
 	c.Enrolled = func() error { return cfg.gateway().InstallKey(c.ClusterDir()) }
 	return c

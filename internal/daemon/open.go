@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/node/clock"
 	"github.com/holdfast/holdfast/internal/node/disaster"
 	"github.com/holdfast/holdfast/internal/node/doctor"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
@@ -60,6 +61,7 @@ type process struct {
 	volumes       volumes.Local
 	backups       *backup.Manager
 	network       *network.Network
+	paths         *network.PathCheck
 	agent         *agent.Agent
 	gateway       *gatewayproc.Client
 	ingress       *ingress.Manager
@@ -68,6 +70,7 @@ type process struct {
 	history       *usage.History
 	upgrader      *upgrade.Upgrader
 
+	clock   clock.Clock
 	freezer agent.Freezer
 	reasons control.Reasons
 	peer    peer.Peer
@@ -106,6 +109,10 @@ func (d *process) open(ctx context.Context) error {
 			return fmt.Errorf("open %s: %w", part.what, err)
 		}
 	}
+	d.paths = d.newPathCheck()
+	for _, p := range doctor.IgnoredSettings(d.state.Snapshot(), d.node) {
+		d.cfg.Log.Warn(p.What, "advice", p.Advice)
+	}
 	d.monitor = gatewayproc.NewMonitor(d.cfg.gateway())
 	d.ingress = &ingress.Manager{
 		Node: d.node, State: d.state, Keepalived: d.cfg.keepalived(), Ports: d.gateway.Ports, HasLease: d.heartbeat.Holds, Log: d.cfg.Log,
@@ -114,7 +121,8 @@ func (d *process) open(ctx context.Context) error {
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
 		Volumes: d.volumeStore, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gateway().Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.heartbeat, Names: d.gateway.AwaitNames, Unrouted: d.awaitUnrouted,
-		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, VM: vm.DirIn(d.cfg.DataDir).Accelerator, Now: time.Now, Log: d.cfg.Log,
+		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, VM: vm.DirIn(d.cfg.DataDir).Accelerator, Log: d.cfg.Log,
+		Now: d.clock.Now, Wall: time.Now, Sessions: d.cfg.sessionStore().Await,
 	})
 	d.peer.Loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
 	d.history = usage.NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)
@@ -175,7 +183,7 @@ func (d *process) openStore(ctx context.Context) error {
 	}
 	stop := disaster.LocalAPI{
 		Node: d.node, Cluster: d.cluster, Supervisor: d.cfg.supervisor(), VolumeDir: d.cfg.dir("volumes"), Freezer: &d.freezer,
-		Info: d.basicInfo, Listen: d.cfg.listenForUsers, Ready: d.cfg.notifyReady, Restart: d.restart, Log: d.cfg.Log,
+		Info: d.basicInfo, Listen: d.cfg.listenForUsers, Ready: d.cfg.notifyReady, Restart: d.restart, Route: d.routeWithoutQuorum, Log: d.cfg.Log,
 	}.Start(ctx)
 	defer stop()
 	d.onClose(d.cluster.CloseStore)
@@ -235,11 +243,12 @@ func (d *process) openVolumes(context.Context) (err error) {
 		NodeID: d.node.ID, Store: d.volumeStore, State: d.state, Freezer: &d.freezer, Pauser: d.runtime,
 		Freed: func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) }, // d.agent is set later
 	})
+	d.volumeStore.UseClock(d.clock.Now)
 	d.volumeStore.Follow(d.node.ID, d.volumes.Binding)
 	destination, err := d.cfg.Backup.Open()
 	recipients, _ := recovery.ParseRecipients(d.cfg.Backup.Recipients) // validated if there is a destination
 	d.backups = backup.New(backup.Config{
-		Node: d.node.ID, State: d.state, Volumes: d.volumeStore, Freezer: d.volumes.Freezer, Nodes: d.peerTransport, Now: time.Now, Log: d.cfg.Log,
+		Node: d.node.ID, State: d.state, Volumes: d.volumeStore, Freezer: d.volumes.Freezer, Nodes: d.peerTransport, Now: d.clock.Now, Log: d.cfg.Log,
 		FetchImage:  func(ctx context.Context, ref string) error { _, err := d.images.Ensure(ctx, ref, ""); return err },
 		Destination: backup.Destination{Store: destination, Recipients: recipients},
 	})

@@ -76,6 +76,7 @@ func (d *process) serve(ctx context.Context) error {
 		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.peer.Warnings, &d.peer.Health) }, restored)
 	})
 	d.peer.Start(ctx, group, d.heartbeat.Holds)
+	d.peer.CheckSelf(ctx, group, d.paths.Problem)
 	if engine == nil {
 		group.Go(func() error {
 			return recovery.KeepOutline(ctx, d.cfg.membership(d.node.ID).ClusterDir(), d.state, d.node.ID, d.cfg.Log)
@@ -88,7 +89,7 @@ func (d *process) serve(ctx context.Context) error {
 			if !d.cluster.HoldsState() {
 				return nil // only members run the controller
 			}
-			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.peer.Loads.Load(), Reasons: &d.reasons, Log: d.cfg.Log}
+			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.peer.Loads.Load(), Reasons: &d.reasons, Now: d.clock.Now, Log: d.cfg.Log}
 			if engine != nil {
 				cfg.Leads = engine.Leads
 			} else {
@@ -97,6 +98,7 @@ func (d *process) serve(ctx context.Context) error {
 			return control.Run(ctx, cfg)
 		}, restored)
 	})
+	group.Go(func() error { return d.clock.Follow(ctx, d.state, d.node.ID, &d.peer.Warnings) })
 	group.Go(func() error { return d.agent.Run(ctx) })
 	group.Go(func() error {
 		if d.stopResumed != nil {
@@ -118,6 +120,8 @@ func (d *process) serve(ctx context.Context) error {
 		}, d.agent.Adopted())
 	})
 	d.cluster.Handle(unroutedPath, http.HandlerFunc(d.serveUnrouted))
+	d.cluster.Handle(reachesPath, http.HandlerFunc(d.serveReaches))
+	group.Go(func() error { return after(ctx, func() error { return d.paths.Run(ctx) }, d.agent.Adopted()) })
 	d.cluster.Handle(images.PeerPath, d.images.PeerHandler())
 	d.cluster.Handle(backup.Path, d.backups.Handler(membership.PeerNode))
 	group.Go(func() error { return after(ctx, func() error { return d.backups.Run(ctx) }, d.agent.Adopted()) })

@@ -54,7 +54,7 @@ func (g *Gateway) openCertificates() error {
 	}
 	acme.HTTPS = cmp.Or(acme.HTTPS, g.cfg.TLS.Listen[0])
 	g.tls.certs, err = cert.New(cert.Config{
-		State: g.cfg.State, KeyFile: g.cfg.TLS.KeyFile, ACME: acme, Log: g.cfg.Log, Now: g.cfg.Now,
+		State: g.cfg.State, Node: g.cfg.NodeID, KeyFile: g.cfg.TLS.KeyFile, ACME: acme, Log: g.cfg.Log, Now: g.cfg.Now,
 	})
 	if err != nil {
 		return fmt.Errorf("open certificates: %w", err)

@@ -18,6 +18,8 @@ type Image struct {
 	// Config is the image's configuration: Config.Config has entrypoint, command, environment, user, …
 	Config v1.ConfigFile `json:"config"`
 	Layers []Layer       `json:"layers"` // lowest first
+	// Architectures are those for which the image can be pulled, as GOARCH, sorted. List leaves it empty.
+	Architectures []string `json:"architectures,omitempty"`
 	// EROFS is the file that holds the flattened root file system, or "" where the kernel cannot mount one.
 	EROFS string `json:"erofs,omitempty"`
 	// Dirs holds the one directory that has the flattened root file system when EROFS is "".

@@ -29,6 +29,15 @@ func (s *Store) Get(ctx context.Context, ref string) (Image, error) {
 	return s.describe(ctx, r, digest, rec)
 }
 
+// Has reports whether the store has the image that ref names. It reads no files.
+func (s *Store) Has(ref string) bool {
+	r, err := ParseRef(ref)
+	if err == nil {
+		_, _, err = s.find(r)
+	}
+	return err == nil
+}
+
 // describe converts a record to an Image. The caller must have pinned its content. The root file
 // system is unpacked again if it is missing, as when a kernel change requires the other format.
 func (s *Store) describe(ctx context.Context, ref Ref, digest string, rec record) (Image, error) {
@@ -51,7 +60,28 @@ func (s *Store) describe(ctx context.Context, ref Ref, digest string, rec record
 	} else {
 		img.EROFS = s.path(rootfsDir, rec.Rootfs)
 	}
-	return img, nil
+	var err error
+	img.Architectures, err = s.architectures(digest, rec)
+	return img, err
+}
+
+// architectures lists those for which a stored image can be pulled. Only a registry has the other entries of an index.
+func (s *Store) architectures(digest string, rec record) ([]string, error) {
+	all := []string{s.opt.Platform.Architecture}
+	if digest == rec.Manifest || rec.Imported {
+		return all, nil
+	}
+	var index v1.IndexManifest
+	if err := s.decodeBlob(digest, &index); err != nil {
+		return nil, err
+	}
+	for _, d := range index.Manifests {
+		if d.Platform != nil && d.Platform.OS == s.opt.Platform.OS {
+			all = append(all, d.Platform.Architecture)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
 }
 
 func (s *Store) unpackAgain(ctx context.Context, digest string, rec record, diffIDs []v1.Hash) (record, error) {

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -56,51 +57,87 @@ func (s *Store) sources(ctx context.Context, ref Ref, opt PullOptions) *sources 
 		s.opt.Log.Info("image source failed, trying the next", "image", ref.String(), "not", source, "reason", err)
 	}}
 	if ref.Host() != LocalHost && opt.Policy != neverPull { // peers are tried regardless
-		src.registry = func(ctx context.Context) (*repository, error) {
-			return s.connect(ctx, registryHost(ref.Host()), ref.Path(), opt.Auth)
-		}
-	}
-	if ref.Digest == "" || len(opt.Peers) == 0 {
-		return src
-	}
-	ctx, cancel := context.WithTimeout(ctx, headTimeout)
-	defer cancel()
-	found := make(chan *repository, len(opt.Peers))
-	var looks sync.WaitGroup
-	for _, p := range opt.Peers {
-		looks.Go(func() {
-			if repo, err := p.repository(ref); err == nil {
-				if has, _, _ := repo.head(ctx, ref.Digest); has {
-					found <- repo
+		src.registry = func(ctx context.Context) (repo *repository, err error) {
+			auth := opt.Auth
+			if opt.Login != nil {
+				if auth, err = opt.Login(ctx); err != nil {
+					return nil, err
 				}
 			}
-		})
+			err = s.unlessStalled(ctx, ref.Host(), func(ctx context.Context) (err error) {
+				repo, err = s.connect(ctx, registryHost(ref.Host()), ref.Path(), auth)
+				return err
+			})
+			return repo, err
+		}
 	}
-	looks.Wait()
-	close(found)
-	for repo := range found {
-		src.peers = append(src.peers, repo)
+	if ref.Digest != "" {
+		offers, _ := askPeers(ctx, ref, opt.Peers) // the registry remains
+		for _, o := range offers {
+			src.peers = append(src.peers, o.repo)
+		}
 	}
 	return src
 }
 
-// importedHeader tells peers that an image was imported; see record.Imported.
-const importedHeader = "Holdfast-Brought"
+const (
+	importedHeader = "Holdfast-Brought" // tells peers that an image was imported; see record.Imported
+	namedHeader    = "Holdfast-Named"   // tells peers when a tag was given to its image, in RFC 3339
+)
 
-// head asks a peer whether it has an image and whether that was imported.
-func (r *repository) head(ctx context.Context, digest string) (has, brought bool, err error) {
-	u := r.base
-	u.Path += "/manifests/" + digest
+// offer is a peer's response that it has an image.
+type offer struct {
+	repo     *repository
+	digest   string
+	imported bool
+	named    time.Time // zero if unknown
+}
+
+// askPeers asks all peers concurrently for ref. It returns the offers in the order of their arrival, and an error if a peer did not
+// respond.
+func askPeers(ctx context.Context, ref Ref, peers []Peer) (offers []offer, silent error) {
+	ctx, cancel := context.WithTimeout(ctx, headTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	for _, p := range peers {
+		asking.Go(func() {
+			o, err := p.head(ctx, ref)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				silent = fmt.Errorf("ask node %s for image %s: %w", p.Name, ref, err)
+			} else if o != nil {
+				offers = append(offers, *o)
+			}
+		})
+	}
+	asking.Wait()
+	return offers, silent
+}
+
+// head returns the peer's offer for ref, or nil if it does not have the image.
+func (p Peer) head(ctx context.Context, ref Ref) (*offer, error) {
+	repo, err := p.repository(ref)
+	if err != nil {
+		return nil, err
+	}
+	u := repo.base
+	u.Path += "/manifests/" + cmp.Or(ref.Digest, ref.Tag)
 	req, err := http.NewRequestWithContext(ctx, http.MethodHead, u.String(), nil)
 	if err != nil {
-		return false, false, err
+		return nil, err
 	}
-	resp, err := r.client.Do(req)
+	resp, err := repo.client.Do(req)
 	if err != nil {
-		return false, false, err
+		return nil, err
 	}
 	resp.Body.Close()
-	return resp.StatusCode == http.StatusOK, resp.Header.Get(importedHeader) != "", nil
+	if resp.StatusCode != http.StatusOK {
+		return nil, nil
+	}
+	named, _ := time.Parse(time.RFC3339Nano, resp.Header.Get(namedHeader)) // older versions send none
+	return &offer{repo, resp.Header.Get("Docker-Content-Digest"), resp.Header.Get(importedHeader) != "", named}, nil
 }
 
 // IsImported reports whether a peer has ref as an imported or pushed image, which may not exist in
@@ -111,21 +148,9 @@ func IsImported(ctx context.Context, ref string, peers []Peer) (bool, error) {
 	if err != nil || r.Digest == "" {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, headTimeout)
-	defer cancel()
-	var silent error
-	for _, p := range peers {
-		repo, err := p.repository(r)
-		if err != nil {
-			return false, err
-		}
-		has, brought, err := repo.head(ctx, r.Digest)
-		if has && brought {
-			return true, nil
-		}
-		if err != nil {
-			silent = fmt.Errorf("ask node %s for image %s: %w", p.Name, ref, err)
-		}
+	offers, silent := askPeers(ctx, r, peers)
+	if slices.ContainsFunc(offers, func(o offer) bool { return o.imported }) {
+		return true, nil
 	}
 	return false, silent
 }

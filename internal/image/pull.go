@@ -13,8 +13,10 @@ import (
 
 // PullOptions configures Pull.
 type PullOptions struct {
-	Policy   string // see Spec.PullPolicy; "" means "missing"
-	Auth     Auth
+	Policy string // see Spec.PullPolicy; "" means "missing"
+	Auth   Auth
+	// Login, if set, replaces Auth. It is called only when the registry is needed.
+	Login    func(context.Context) (Auth, error)
 	Progress ProgressFunc // may be nil
 	Peers    []Peer       // tried first if the reference has a digest
 }
@@ -75,7 +77,7 @@ func (s *Store) pullFrom(ctx context.Context, src *sources, ref Ref, report *rep
 	if err := src.try(ctx, 0, func(repo *repository) error {
 		report.report(Progress{Step: Resolving, Text: repo.name})
 		p.repo, p.rec = repo, record{}
-		return p.resolve(ctx, ref)
+		return s.unlessStalled(ctx, repo.name, func(ctx context.Context) error { return p.resolve(ctx, ref) })
 	}); err != nil {
 		return Image{}, err
 	}
@@ -90,6 +92,17 @@ func (s *Store) pullFrom(ctx context.Context, src *sources, ref Ref, report *rep
 		err = errors.Join(err, s.removeUnreferenced(p.rec.content(p.digest)), s.dropPartials(p.rec.Layers))
 	}
 	return img, err
+}
+
+// unlessStalled gives a few small requests to source the time Options.Stall, so that a source that hangs does not block the pull.
+func (s *Store) unlessStalled(ctx context.Context, source string, requests func(context.Context) error) error {
+	limited, cancel := context.WithTimeout(ctx, s.opt.Stall)
+	defer cancel()
+	err := requests(limited)
+	if err != nil && limited.Err() != nil && ctx.Err() == nil {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "%s did not respond within %v", source, s.opt.Stall)
+	}
+	return err
 }
 
 // LocalHost is the placeholder registry in the names of locally built images. No such host exists.

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -242,5 +243,42 @@ func TestRegistryServesBuildah(t *testing.T) {
 	img, err := s.Get(t.Context(), host+"/copied:2")
 	if err != nil || readFile(t, img, "hello") != "hi" {
 		t.Errorf("what buildah pushed: %v", err)
+	}
+}
+
+func TestPulledIndexListsItsArchitectures(t *testing.T) {
+	testenv.Root(t)
+	s, img := openStore(t, t.TempDir(), Options{}), imageOf(t, tarOf(t, map[string]string{"a": "1"}))
+	var index v1.ImageIndex = empty.Index
+	for _, p := range []v1.Platform{{OS: "linux", Architecture: "s390x"}, s.opt.Platform, {OS: "windows", Architecture: "386"}, {OS: "unknown", Architecture: "unknown"}} {
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: img, Descriptor: v1.Descriptor{Platform: &p}})
+	}
+	ref, own := startBadRegistry(t).host+"/lib/app:1", s.opt.Platform.Architecture
+	if err := remote.WriteIndex(parse(t, ref), index); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := s.Pull(t.Context(), ref, PullOptions{}); err != nil || !slices.Equal(got.Architectures, []string{own, "s390x"}) {
+		t.Errorf("pulled: %q, %v", got.Architectures, err)
+	}
+	if err := s.Tag(t.Context(), ref, "app:mine"); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := s.Get(t.Context(), "app:mine"); err != nil || !slices.Equal(got.Architectures, []string{own}) {
+		t.Errorf("under a name that no registry has: %q, %v", got.Architectures, err)
+	}
+}
+
+func TestPullGivesUpOnARegistryThatHangs(t *testing.T) {
+	for _, hangs := range []string{"/v2/", "/v2/app/manifests/1"} {
+		server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == hangs {
+				<-r.Context().Done()
+			}
+		}))
+		defer server.Close()
+		s := openStore(t, t.TempDir(), Options{Stall: 500 * time.Millisecond})
+		if _, err := s.Pull(t.Context(), server.Listener.Addr().String()+"/app:1", PullOptions{}); !errors.Is(err, holdfast.ErrUnavailable) {
+			t.Errorf("at %s: %v", hangs, err)
+		}
 	}
 }

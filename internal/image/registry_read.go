@@ -53,6 +53,7 @@ func (g *server) getManifest(w http.ResponseWriter, r *http.Request, rt route) e
 		if digest, _, err = g.store.find(parsed); err != nil {
 			return err
 		}
+		w.Header().Set(namedHeader, g.store.pulled(parsed).Format(time.RFC3339Nano))
 	}
 	data, err := g.store.readBlob(digest)
 	if err != nil {

@@ -151,7 +151,7 @@ func (p *planner) clusterView() *view {
 // candidate returns n as a placement candidate, without its current usage.
 func (p *planner) candidate(n *holdfast.Node) place.Node {
 	st := p.nodeStatus(n.ID)
-	return place.Node{Node: n, Status: st, Only: p.snap.Nodes.Len() == 1, Stable: !st.CooldownUntil.After(p.now)}
+	return place.Node{Node: n, Status: st, Only: p.snap.Nodes.Len() == 1, Stable: !p.cooling(st)}
 }
 
 // count adds the resources of a replica of rel, or subtracts them if by is negative. rel is nil if

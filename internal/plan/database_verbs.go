@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan/failover"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -67,7 +68,7 @@ func ForcePromotion(snap *store.Snapshot, app, service, node string, _ time.Time
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "database %s has a working primary: use holdfast db switchover, which loses nothing", service)
 	}
 	st := memberStatus(snap, db, node)
-	if st == nil || db.SystemID == "" || !slices.Contains([]holdfast.MemberState{holdfast.MemberSealed, holdfast.MemberStandby, holdfast.MemberCatchingUp}, st.State) {
+	if st == nil || db.SystemID == "" || !failover.CanForce(st.State) {
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "the member on node %s is not running with a complete copy: see holdfast db status", snap.MemberNodeName(db, node))
 	}
 	var others []string
@@ -122,7 +123,7 @@ func RebuildStandby(snap *store.Snapshot, app, service, node string, now time.Ti
 			snap.MemberNodeName(db, node), service, db.Member(node).Slot)
 	}
 	actions[0].Reason = "its volume there is missing, and is created again"
-	actions[0].puts = append(actions[0].puts, &holdfast.VolumeBinding{Volume: db.Volume, Node: node, Since: now, Epoch: was.Epoch + 1, PerNode: was.PerNode, Standby: was.Standby})
+	actions[0].puts = append(actions[0].puts, &holdfast.VolumeBinding{Volume: db.Volume, Node: node, Since: now, Epoch: nextEpoch(snap, &was), PerNode: was.PerNode, Standby: was.Standby})
 	return append(actions, stops...), nil
 }
 

@@ -283,7 +283,7 @@ func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, wh
 	r := &holdfast.Release{
 		App: s.App, Service: s.Name, Number: s.Last + 1, Digest: digest, Spec: *spec, Created: dp.now, Note: "deployed: " + why,
 	}
-	watched := promoteMonitored(s, current)
+	watched := cmp.Or(promoteMonitored(s, current), dp.promoteTried(s, current))
 	newRelease(dp.snap, s, r, dp.now)
 	startCanary(s, spec)
 	dp.anonymousVolumes(s, spec, current)
@@ -312,6 +312,17 @@ func promoteMonitored(s *holdfast.Service, current *holdfast.Release) *holdfast.
 	settled := *current
 	settled.Outcome = holdfast.Done
 	return &settled
+}
+
+// promoteTried returns the current release marked as done, if it became stable without replicas and has a ready one now.
+func (dp *deployer) promoteTried(s *holdfast.Service, current *holdfast.Release) *holdfast.Release {
+	if current == nil || s.Stable != current.Number || !untried(dp.snap, s, current.Number) ||
+		!slices.ContainsFunc(replicasOf(dp.snap, s), func(r *replica) bool { return r.Release == current.Number && r.st.Ready }) {
+		return nil
+	}
+	tried := *current
+	tried.Outcome = holdfast.Done
+	return &tried
 }
 
 func (dp *deployer) stable(s *holdfast.Service) (*holdfast.Release, bool) {

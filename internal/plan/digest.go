@@ -12,7 +12,7 @@ import (
 // not change what runs: KindReason, Replicas, Scale, a fleet's size, and those derived from the image or the
 // aliases.
 func Digest(spec holdfast.Spec) string {
-	spec.KindReason, spec.ImageVolumes, spec.ContainerName = "", nil, ""
+	spec.KindReason, spec.ImageVolumes, spec.Architectures, spec.ContainerName = "", nil, nil, ""
 	if spec.Isolation == holdfast.IsolationContainer {
 		spec.Isolation = ""
 	}

@@ -250,8 +250,7 @@ func (w *serviceReconciler) window() time.Duration {
 // delay returns the backoff after the given number of consecutive failures. The first round, one
 // failure per replica, has no delay. The delay doubles with each later round.
 func (w *serviceReconciler) delay(failures int) time.Duration {
-	restart := w.target.Spec.Restart
-	limit := max(cmp.Or(restart.MaxDelay.Std(), defaultMaxDelay), restart.Delay.Std())
+	restart, limit := w.target.Spec.Restart, w.maxDelay()
 	round := (failures - 1) / w.width()
 	if round == 0 {
 		return 0
@@ -263,6 +262,11 @@ func (w *serviceReconciler) delay(failures int) time.Duration {
 		}
 	}
 	return min(delay, limit)
+}
+
+func (w *serviceReconciler) maxDelay() time.Duration {
+	restart := w.target.Spec.Restart
+	return max(cmp.Or(restart.MaxDelay.Std(), defaultMaxDelay), restart.Delay.Std())
 }
 
 // exitReason describes in one line how a replica ended.
@@ -362,7 +366,7 @@ func (w *serviceReconciler) updateBackoff() {
 		b.Reason, b.Lost = w.late, true
 	case b.Failures == 0:
 		*b = holdfast.Backoff{}
-	case w.allSatisfied() && w.due(w.latestReady().Add(w.window())) && !w.fleet.inUse(), w.fleetRecovered():
+	case w.allSatisfied() && w.due(w.past(w.latestReady()).Add(w.window())) && !w.fleet.inUse(), w.fleetRecovered():
 		*b = holdfast.Backoff{}
 	case w.gaveUp() != nil:
 		b.Until = time.Time{}

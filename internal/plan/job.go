@@ -104,7 +104,7 @@ func (w *serviceReconciler) retry() {
 		}
 		failures := w.svc.Backoff.Failures + 1
 		spent := restart.Condition == "none" || restart.MaxAttempts > 0 && failures > restart.MaxAttempts
-		if spent || r.Release != w.svc.Release || !w.due(r.st.Finished.Add(w.delay(failures))) {
+		if spent || r.Release != w.svc.Release || !w.due(w.past(r.st.Finished).Add(w.delay(failures))) {
 			continue
 		}
 		why := exitReason(r.st)

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -17,7 +18,12 @@ func (p *planner) judgeNodes() {
 		if removed && was.Dead() {
 			continue // its heartbeats are rejected, so it cannot come back
 		}
-		next, changed := liveness.Judge(liveness.Case{Node: n, Status: was, Members: members, Report: p.report}, p.now)
+		spare := was.Degraded.Severe && p.canSpare(members)
+		report := func(member string) *holdfast.LivenessReport { return p.report(member, was) }
+		next, changed := liveness.Judge(liveness.Case{Node: n, Status: was, Members: members, Report: report, Spare: spare}, p.now)
+		if !next.EvictAt.IsZero() {
+			p.nodesDue = earliest(p.nodesDue, next.EvictAt)
+		}
 		if removed && !next.Dead() && p.removalTimedOut(a) {
 			next.Liveness, next.Since, next.Reason, changed = holdfast.Dead, p.now, "removed from the cluster", true
 		}
@@ -30,6 +36,27 @@ func (p *planner) judgeNodes() {
 		p.nodeStatuses[id], p.unsettled = &next, true
 		p.add(p.statusAction(n, was, &next))
 	}
+}
+
+// canSpare reports whether the cluster works better without a severely degraded node. That takes a quorum of healthy members, and at
+// least as many healthy nodes as degraded ones. Otherwise the fault is probably in something that they share, such as a storage network.
+func (p *planner) canSpare(members []string) bool {
+	healthy, degraded, healthyMembers := 0, 0, 0
+	for id := range p.snap.Nodes.All("") {
+		switch st := p.nodeStatus(id); {
+		case p.snap.Removed(id):
+		case st.Degraded.Severe:
+			degraded++
+		case !st.Dead():
+			if !st.Drained {
+				healthy++
+			}
+			if slices.Contains(members, id) {
+				healthyMembers++
+			}
+		}
+	}
+	return healthy >= degraded && 2*healthyMembers > len(members)
 }
 
 // drainIsDue reports whether load balancers have had the time to take a withdrawn node out of rotation.
@@ -77,15 +104,18 @@ func (p *planner) members() []string {
 	return out
 }
 
-// report returns a member's liveness report, or nil if the member is dead.
-func (p *planner) report(member string) *holdfast.LivenessReport {
-	if p.nodeStatus(member).Dead() {
+// report returns a member's liveness report, or nil if it does not count for the node with status of. A dead member's does not.
+// An evicted member may still run, so it counts if it misses the node's heartbeats. Its silence means nothing.
+func (p *planner) report(member string, of *holdfast.NodeStatus) *holdfast.LivenessReport {
+	r, ok := p.snap.LivenessReports.Get(member)
+	if !ok {
+		r = &holdfast.LivenessReport{Node: member}
+	}
+	s, suspects := r.Suspicions[of.Node]
+	if st := p.nodeStatus(member); st.Dead() && !(st.Evicted && suspects && !s.Resumed && s.Epoch >= of.Epoch) {
 		return nil
 	}
-	if r, ok := p.snap.LivenessReports.Get(member); ok {
-		return r
-	}
-	return &holdfast.LivenessReport{Node: member}
+	return r
 }
 
 // statusAction returns the action that writes the new status of n.
@@ -96,6 +126,17 @@ func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.NodeStatus)
 	}
 	if next.Drained && !was.Drained {
 		a.Text, a.Reason, a.Quiet, a.event = "node "+n.Name+" is drained", "its drain delay has passed", false, holdfast.NodeChanged
+	}
+	switch {
+	case !next.EvictAt.IsZero() && !next.EvictAt.Equal(was.EvictAt):
+		a.Text, a.Reason = "node "+n.Name+" is about to be evicted", next.Degraded.Reason
+	case next.Evicted && !was.Evicted:
+		a.Text, a.Reason, a.Quiet, a.event = "evict node "+n.Name, next.Degraded.Reason, false, holdfast.NodeChanged
+	case was.Evicted && !next.Evicted:
+		a.Text, a.Reason, a.Quiet, a.event = "readmit node "+n.Name, "it has recovered", false, holdfast.NodeChanged
+		if next.Degraded.Severe {
+			a.Reason = "too few other nodes are healthy"
+		}
 	}
 	if was.Liveness == next.Liveness {
 		return a
@@ -122,7 +163,7 @@ func (p *planner) nodeStatus(node string) *holdfast.NodeStatus {
 	return st
 }
 
-// nextNodeCheck returns the earliest time at which a cooldown, drain delay or removal timeout expires, or the
+// nextNodeCheck returns the earliest time at which a cooldown, drain delay, eviction delay or removal timeout expires, or the
 // zero time if there is none.
 func (p *planner) nextNodeCheck() (at time.Time) {
 	at = p.nodesDue

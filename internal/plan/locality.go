@@ -103,12 +103,13 @@ func (w *serviceReconciler) hasDataOn(service, node string) bool {
 }
 
 // evicted reports whether r, a replica of the target in slot s, must leave its node because the
-// node is drained.
+// node is drained, or is degraded and has not started r.
 func (w *serviceReconciler) evicted(r *replica, s *slot) bool {
 	if w.db != nil { // its member leaves instead
 		return false
 	}
-	if !r.nodeStatus.Drained || w.target.Spec.Mode == holdfast.Global {
+	stuck := r.nodeStatus.IsDegraded() && r.st.State.Before(holdfast.Starting) && w.snap.Nodes.Len() > 1
+	if !r.nodeStatus.Drained && !stuck || w.target.Spec.Mode == holdfast.Global {
 		return r.nodeStatus.Drained
 	}
 	want, _ := w.want(w.target, s)

@@ -34,7 +34,7 @@ type Planner struct {
 func (m *Planner) Plan(snap *store.Snapshot, now time.Time, random *rand.Rand) (actions []Action, next time.Time) {
 	p := newPlanner(snap, now, random)
 	changes := m.follow(p)
-	if m.lastFullPass.IsZero() || now.Sub(m.lastFullPass) >= fullPassInterval {
+	if m.lastFullPass.IsZero() || now.Round(0).Sub(m.lastFullPass).Abs() >= fullPassInterval { // also after a jump of the wall clock
 		m.planAll(p)
 	} else {
 		m.planChanged(p, changes)

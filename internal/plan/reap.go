@@ -21,6 +21,7 @@ const (
 	keptAudit    = 10_000
 	auditSlack   = 500
 	auditAge     = 180 * 24 * time.Hour
+	maxTrimmed   = 5000 // per transaction, so that a flooded log can still be trimmed
 )
 
 // reap garbage-collects records that are no longer needed.
@@ -242,36 +243,52 @@ func (p *planner) reapApps(prefix string) {
 }
 
 func (p *planner) reapEvents() {
-	n := p.snap.Events.Len()
-	if n <= keptEvents+eventSlack {
-		return
+	if old := trimLog(p.snap.Events, keptEvents, eventSlack, func(*holdfast.Event) bool { return false }); len(old) > 0 {
+		p.add(Action{Text: fmt.Sprintf("delete %d events", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
 	}
-	var old []any
-	for _, e := range p.snap.Events.All("") {
-		if len(old) == n-keptEvents {
-			break
-		}
-		old = append(old, e)
-	}
-	p.add(Action{Text: fmt.Sprintf("delete %d events", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
 }
 
 // reapAudit trims the audit log by count and by age.
 func (p *planner) reapAudit() {
-	most := p.snap.Audit.Len()
-	if most > keptAudit+auditSlack {
-		most = keptAudit
-	}
-	var old []any
-	for _, e := range p.snap.Audit.All("") {
-		if p.snap.Audit.Len()-len(old) <= most && p.now.Sub(e.Time) <= auditAge {
-			break
-		}
-		old = append(old, e)
-	}
-	if len(old) > 0 {
+	if old := trimLog(p.snap.Audit, keptAudit, auditSlack, func(e *holdfast.AuditEntry) bool { return p.now.Sub(e.Time) > auditAge }); len(old) > 0 {
 		p.add(Action{Text: fmt.Sprintf("delete %d audit log entries", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
 	}
+}
+
+// trimLog returns the entries to delete from a log, oldest first. The members together keep kept entries, and each worker a quarter of
+// that, so that no worker can displace the entries of others. A worker's entries also go when members' entries of their age do.
+func trimLog[T any](log store.Table[T], kept, slack int, expired func(*T) bool) (old []any) {
+	excess := map[string]int{"": log.Len()} // by worker
+	if log.Len() > kept/4+slack {
+		for id := range log.All("") {
+			if worker := store.WorkerOf(id); worker != "" {
+				excess[worker]++
+				excess[""]--
+			}
+		}
+	}
+	for worker := range excess {
+		limit := kept / 4
+		if worker == "" {
+			limit = kept
+		}
+		if excess[worker] -= limit; excess[worker] <= slack {
+			delete(excess, worker)
+		}
+	}
+	for id, e := range log.All("") {
+		worker, due := store.WorkerOf(id), expired(e)
+		if len(old) == maxTrimmed || len(excess) == 0 && !due {
+			break
+		}
+		if due || excess[worker] > 0 || excess[""] > 0 {
+			old = append(old, e)
+			if excess[worker]--; excess[worker] <= 0 {
+				delete(excess, worker)
+			}
+		}
+	}
+	return old
 }
 
 func hasAny[T any](all func(func(string, *T) bool)) bool {

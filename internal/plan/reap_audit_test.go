@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,6 +44,32 @@ func TestTheAuditLogIsBounded(t *testing.T) {
 		}
 		if got != tt.wants {
 			t.Errorf("%s: forgets %d entries, want %d", tt.what, got, tt.wants)
+		}
+	}
+}
+
+// However much a worker writes, only its own events and audit entries are deleted.
+func TestAWorkerCannotFlushTheLogs(t *testing.T) {
+	now := time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
+	var records []any
+	for i := range 2 * keptAudit {
+		id := fmt.Sprintf("%08d", i)
+		if i >= 20 {
+			id += "@flood"
+		} else if i >= 10 {
+			id += "@other"
+		}
+		records = append(records, &holdfast.AuditEntry{ID: id, Time: now}, &holdfast.Event{ID: id})
+	}
+	p := &planner{snap: store.NewSnapshot(1, records...), now: now}
+	p.reapEvents()
+	p.reapAudit()
+	if len(p.actions) != 2 {
+		t.Fatalf("%d logs are trimmed", len(p.actions))
+	}
+	for _, a := range p.actions {
+		if oldest := fmt.Sprint(a.deletes[0]); !strings.Contains(oldest, "00000020@flood") {
+			t.Errorf("%s, starting with %s", a.Text, oldest)
 		}
 	}
 }

@@ -54,6 +54,8 @@ func (w *serviceReconciler) replacedWhy(r *replica) string {
 		return "moved to another node"
 	case r.Release == w.svc.Release && w.moved[r.ID]:
 		return "moved to a node with fewer replicas"
+	case r.Release == w.svc.Release && r.nodeStatus.IsDegraded():
+		return "its node is degraded"
 	case r.Release == w.svc.Release:
 		return "its node is drained"
 	case w.svc.Rollout.Phase == holdfast.RollingBack:
@@ -73,7 +75,7 @@ func (w *serviceReconciler) countBusy() {
 		switch {
 		case len(s.news) > 0 && !s.news[0].ready() && s.news[0].st.ReadyAt.IsZero():
 			w.busy++
-		case len(s.news) > 0 && pending && s.news[0].ready() && !w.due(s.news[0].st.ReadyAt.Add(w.policy.Delay.Std())):
+		case len(s.news) > 0 && pending && s.news[0].ready() && !w.due(w.past(s.news[0].st.ReadyAt).Add(w.policy.Delay.Std())):
 			w.busy++
 		case s.successorDue():
 			w.busy++
@@ -228,7 +230,7 @@ func (w *serviceReconciler) progress() {
 	case ro.Phase == holdfast.RollingBack:
 		w.enter(holdfast.RolledBack)
 		a := serviceAction(&w.svc, holdfast.RolloutRolledBack, ro.Reason, "service %s is back at release %d", w.svc.Name, ro.To)
-		if release := *w.target; release.Outcome != holdfast.Done { // a manual rollback from it has failed
+		if release := *w.target; release.Outcome != holdfast.Done && w.proven() { // a manual rollback from it has failed
 			release.Outcome = holdfast.Done
 			a.puts = append(a.puts, &release)
 		}
@@ -271,7 +273,7 @@ func (w *serviceReconciler) monitored() bool {
 	var oldest, newest time.Time
 	for _, s := range w.slots {
 		for _, r := range s.news {
-			switch at := r.st.ReadyAt; {
+			switch at := w.past(r.st.ReadyAt); {
 			case !r.ready():
 			case oldest.IsZero():
 				oldest, newest = at, at
@@ -298,6 +300,11 @@ func (w *serviceReconciler) firstWatch() time.Duration {
 	return watchRunning
 }
 
+// proven reports whether a completed rollout counts in favor of its release. One without replicas does not overrule a rollback.
+func (w *serviceReconciler) proven() bool {
+	return len(w.slots) > 0 || !repeatsRejected(w.snap, w.target)
+}
+
 func (w *serviceReconciler) done() {
 	ro := &w.svc.Rollout
 	took := w.now.Sub(ro.Started).Round(time.Millisecond)
@@ -308,7 +315,9 @@ func (w *serviceReconciler) done() {
 		a.Replicas = 1 // clients may have arrived meanwhile; the autoscaler removes it once idle
 	}
 	release := *w.target
-	release.Outcome = holdfast.Done
+	if w.proven() {
+		release.Outcome = holdfast.Done
+	}
 	a := serviceAction(&w.svc, holdfast.RolloutDone, fmt.Sprintf("all replicas are ready after %v", took), "release %d of service %s is stable", ro.To, w.svc.Name)
 	a.puts = append(a.puts, &release)
 	w.add(a)

@@ -87,6 +87,13 @@ func (s *scripted) do(command string) string {
 			s.put(&st)
 		}
 		return ""
+	case "degrade": // node [severe|minor]: without a kind, it has recovered
+		st := *s.snap().NodeStatus(args[0])
+		if st.Degraded = (holdfast.Degradation{}); len(args) > 1 {
+			st.Degraded = holdfast.Degradation{Reason: "its disk has a " + args[1] + " fault", Severe: args[1] == "severe"}
+		}
+		s.put(&st)
+		return ""
 	case "confirm": // all nodes confirm their current epoch
 		s.confirm()
 		return ""

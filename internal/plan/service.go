@@ -62,6 +62,7 @@ func (w *serviceReconciler) plan() {
 	if !w.loadTarget() {
 		return
 	}
+	w.rewind()
 	if w.target.Spec.Mode == holdfast.Job {
 		w.job()
 		return

@@ -163,7 +163,7 @@ func ScaleByLoad(snap *store.Snapshot, app, service string) ([]Action, error) {
 // Rollback returns the actions that return a service to release, and marks the release that it
 // leaves as rolled back. Release 0 selects the previous one: the stable release if another is
 // rolling out or has failed, else the current release's predecessor, but never one that was rolled
-// back. A note names each secret and config whose content changes. It returns ErrNotFound if there
+// back, or that repeats such a release and has not run. A note names each secret and config whose content changes. It returns ErrNotFound if there
 // is no such release.
 func Rollback(snap *store.Snapshot, app, service string, release int, now time.Time) ([]Action, error) {
 	s, current, err := find(snap, app, service)
@@ -196,7 +196,7 @@ func Rollback(snap *store.Snapshot, app, service string, release int, now time.T
 }
 
 func releaseBefore(snap *store.Snapshot, s *holdfast.Service, current *holdfast.Release) int {
-	if s.Stable != 0 && s.Stable != s.Release && !rejected(snap, s, s.Stable) {
+	if s.Stable != 0 && s.Stable != s.Release && !rejected(snap, s, s.Stable) && !untried(snap, s, s.Stable) {
 		return s.Stable
 	}
 	for {
@@ -214,6 +214,22 @@ func releaseBefore(snap *store.Snapshot, s *holdfast.Service, current *holdfast.
 func rejected(snap *store.Snapshot, s *holdfast.Service, release int) bool {
 	rel, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, release))
 	return ok && rel.Outcome == holdfast.RolledBack
+}
+
+// repeatsRejected reports whether a release with the spec of rel was rolled back.
+func repeatsRejected(snap *store.Snapshot, rel *holdfast.Release) bool {
+	for _, other := range snap.Releases.All(store.ServiceKey(rel.App, rel.Service) + "/") {
+		if other.Digest == rel.Digest && other.Outcome == holdfast.RolledBack {
+			return true
+		}
+	}
+	return false
+}
+
+// untried reports whether a release of s repeats one that was rolled back, and no replica has shown that it works now.
+func untried(snap *store.Snapshot, s *holdfast.Service, release int) bool {
+	rel, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, release))
+	return ok && rel.Outcome != holdfast.Done && repeatsRejected(snap, rel)
 }
 
 // revertedFiles returns a note for each secret and config that has other content in release to than in from.

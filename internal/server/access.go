@@ -128,6 +128,7 @@ var access = map[string]rule{
 	"get-app":             {role: viewer, scope: scopeApp},
 	"watch-app":           {role: viewer, scope: scopeApp},
 	"watch-rollout":       {role: viewer, scope: scopeApp},
+	"follow-rollout":      {role: viewer, scope: scopeApp},
 	"logs":                {role: viewer, scope: scopeApp},
 	"single-points":       {role: viewer, scope: scopeApp},
 	"safety":              {role: viewer, scope: scopeApp},

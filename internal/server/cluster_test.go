@@ -45,3 +45,13 @@ func TestMemberChangesKeepQuorum(t *testing.T) {
 		})
 	}
 }
+
+// A worker cannot remove a label that it joined with, so an admin must be able to.
+func TestAnAdminRemovesAWorkersOwnLabel(t *testing.T) {
+	a := servertest.Start(t)
+	a.Put(t, &holdfast.NodeStatus{Node: "n2", Role: holdfast.RoleWorker}, &holdfast.Node{ID: "n2", Name: "n2", Labels: map[string]string{"disk": "ssd", "zone": "a"}})
+	n, err := a.Client.LabelNode(t.Context(), "n2", map[string]string{"disk": ""})
+	if err != nil || len(n.Labels) != 1 || n.Labels["zone"] != "a" {
+		t.Errorf("its labels are %v (%v)", n.Labels, err)
+	}
+}

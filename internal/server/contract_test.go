@@ -156,12 +156,14 @@ func deployShop(t *testing.T, c *api.Client) {
 			break
 		}
 	}
-	for status, err := range c.WatchRollout(ctx, "shop", api.RolloutRequest{After: done.Revision, Started: true}) {
-		check(t, err)
-		if !status.Done || len(status.Failures) > 0 || status.App.Services[0].Verdict.State != api.VerdictReached {
-			t.Errorf("rollout status is %+v", status)
+	for _, before := range [][]api.ServiceBaseline{nil, make([]api.ServiceBaseline, 5000)} { // in the URL, and in the body
+		for status, err := range c.WatchRollout(ctx, "shop", api.RolloutRequest{After: done.Revision, Before: before, Started: true}) {
+			check(t, err)
+			if !status.Done || len(status.Failures) > 0 || status.App.Services[0].Verdict.State != api.VerdictReached {
+				t.Errorf("rollout status is %+v", status)
+			}
+			break
 		}
-		break
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast"
@@ -13,11 +14,13 @@ import (
 )
 
 // resolveImages pins every image reference in d to a digest, and applies each service image's HEALTHCHECK and VOLUME settings.
+// It records the architectures that can run each service.
 // It pulls as the service's pull policy requires. A dry run pulls nothing, and leaves references to missing images as they are.
 func (s *Server) resolveImages(ctx context.Context, d *holdfast.Deployment, dryRun bool) error {
 	resolved := map[string]api.Image{} // a tag must resolve to one digest in the whole deployment
 	for i := range d.Services {
 		spec := &d.Services[i]
+		spec.Architectures = nil
 		for _, ref := range spec.ImageRefs() {
 			img, ok := resolved[*ref]
 			if !ok {
@@ -30,6 +33,7 @@ func (s *Server) resolveImages(ctx context.Context, d *holdfast.Deployment, dryR
 			if img.Digest != "" && !strings.Contains(*ref, "@") {
 				*ref += "@" + img.Digest
 			}
+			spec.Architectures = commonArchitectures(spec.Architectures, img.Architectures)
 			if ref == &spec.Image {
 				spec.ImageVolumes = img.Volumes
 				inheritHealth(spec, img.Health)
@@ -40,6 +44,14 @@ func (s *Server) resolveImages(ctx context.Context, d *holdfast.Deployment, dryR
 		}
 	}
 	return nil
+}
+
+// commonArchitectures intersects two lists, of which an empty one means unknown. Known lists all contain this node's architecture.
+func commonArchitectures(a, b []string) []string {
+	if len(a) == 0 {
+		return b
+	}
+	return slices.DeleteFunc(slices.Clone(a), func(arch string) bool { return len(b) > 0 && !slices.Contains(b, arch) })
 }
 
 // resolveImage returns the image that ref names. In a dry run it returns the zero Image if the node does not have it.

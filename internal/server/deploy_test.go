@@ -65,3 +65,18 @@ func TestDeployNoDeps(t *testing.T) {
 		t.Errorf("dependencies are %+v, want only db", v.DependsOn)
 	}
 }
+
+func TestDeployRecordsTheArchitecturesOfAllImages(t *testing.T) {
+	a, ctx := servertest.Start(t), t.Context()
+	a.Images.Publish(api.Image{Name: "web:1", Digest: "sha256:" + digits, Architectures: []string{"amd64", "arm64", "s390x"}})
+	a.Images.Publish(api.Image{Name: "migrate:1", Digest: "sha256:" + digits[1:] + "f", Architectures: []string{"amd64", "arm64", "riscv64"}})
+	spec := web("web:1", 1)
+	spec.Hooks.PreStart = []holdfast.Hook{{Image: "migrate:1", Command: []string{"up"}}}
+	_, err := a.Client.Deploy(ctx, holdfast.Deployment{Name: "shop", Services: []holdfast.Spec{spec}}, false)
+	check(t, err)
+	releases, err := a.Client.Releases(ctx, "shop", "web")
+	check(t, err)
+	if got := releases[0].Spec.Architectures; !slices.Equal(got, []string{"amd64", "arm64"}) {
+		t.Errorf("architectures %q", got)
+	}
+}

@@ -17,7 +17,7 @@ import (
 // publicText matches the paths of the text fields that a diff shows. All others are hidden, also those that Spec gains later:
 // passwords turn up in commands, labels, headers and URLs.
 var publicText = regexp.MustCompile(`^(kind|kindReason|mode|image|pullPolicy|runtime|isolation|networkMode|hostname|containerName|endpointMode|` +
-	`(resources|security|mounts|networks|ports|expose|dependsOn|restart|update|rollback|placement|triggers|drain)(\..*)?|` +
+	`(architectures|resources|security|mounts|networks|ports|expose|dependsOn|restart|update|rollback|placement|triggers|drain)(\..*)?|` +
 	`process\.(user|workingDir|stopSignal|stopGrace)|files\.\d+\.(name|target)|routes\.\d+\.(host|pathPrefix)|` +
 	`health\.\w+\.(interval|timeout|startPeriod)|sessions\.(mode|ttl)|database\.(engine|durability|version)|scale\.(window|down|idle))$`)
 

@@ -67,7 +67,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 
 	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Fleet Image Static PullPolicy Isolation Process Security Resources
-		Mounts ImageVolumes Files Networks ExtraHosts DNS Hostname ContainerName Domainname EndpointMode Ports ClientConnections Drain
+		Architectures Mounts ImageVolumes Files Networks ExtraHosts DNS Hostname ContainerName Domainname EndpointMode Ports ClientConnections Drain
 		ProxyProtocol Expose Routes Sessions Database Health Hooks DependsOn Restart Update Rollback Placement Logging Triggers OneOff
 		Labels DeployLabels`).
 		admin("Runtime", "runtime").         // runc and crun run without a user namespace

@@ -10,23 +10,39 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-type watchRolloutInput struct {
+// RolloutQuery holds the parameters that both forms of watching a rollout share.
+type RolloutQuery struct {
 	AppPath
-	After   int64  `query:"after" doc:"Revision of the change; older states are not sent"`
-	Before  string `query:"before" doc:"The services before the change, as a JSON array of {name, release, want, stopped, phase, started}; phase and started are those of the rollout. Services not listed count as new"`
-	Started bool   `query:"started" doc:"Succeed once replicas have started, without waiting for readiness"`
-	Healthy bool   `query:"healthy" doc:"Fail if a running replica is unhealthy"`
+	After   int64 `query:"after" doc:"Revision of the change; older states are not sent"`
+	Started bool  `query:"started" doc:"Succeed once replicas have started, without waiting for readiness"`
+	Healthy bool  `query:"healthy" doc:"Fail if a running replica is unhealthy"`
 }
 
-// watchRollout streams an app with verdicts. The first view at or after the change fixes the goal, so that a later deployment
-// shows as overtaking this one.
+type watchRolloutInput struct {
+	RolloutQuery
+	Before string `query:"before" doc:"The services before the change, as a JSON array of {name, release, want, stopped, phase, started}; phase and started are those of the rollout. Services not listed count as new"`
+}
+
+type followRolloutInput struct {
+	RolloutQuery
+	Body []api.ServiceBaseline
+}
+
+// watchRollout is followRollout with the baseline in the URL.
 func (s *Server) watchRollout(ctx context.Context, in *watchRolloutInput, emit func(api.RolloutStatus) error) error {
-	req := api.RolloutRequest{Started: in.Started, Healthy: in.Healthy}
+	follow := &followRolloutInput{RolloutQuery: in.RolloutQuery}
 	if in.Before != "" {
-		if err := json.Unmarshal([]byte(in.Before), &req.Before); err != nil {
+		if err := json.Unmarshal([]byte(in.Before), &follow.Body); err != nil {
 			return holdfast.Errorf(holdfast.ErrInvalid, "query parameter before: %w", err)
 		}
 	}
+	return s.followRollout(ctx, follow, emit)
+}
+
+// followRollout streams an app with verdicts. The first view at or after the change fixes the goal, so that a later deployment
+// shows as overtaking this one.
+func (s *Server) followRollout(ctx context.Context, in *followRolloutInput, emit func(api.RolloutStatus) error) error {
+	req := api.RolloutRequest{Before: in.Body, Started: in.Started, Healthy: in.Healthy}
 	var g *goal
 	return s.watchApp(ctx, &watchInput{AppPath: in.AppPath, After: in.After}, func(v api.AppView) error {
 		if g == nil {

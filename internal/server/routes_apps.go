@@ -37,6 +37,8 @@ func (s *Server) routeApps() {
 		"Watch an app until it is removed"), s.watchApp)
 	handleStream(s, operation("GET /v1/apps/{app}/rollout", "watch-rollout", tag,
 		"Watch an app, with the verdict on a change to it"), s.watchRollout)
+	handleStream(s, operation("POST /v1/apps/{app}/rollout", "follow-rollout", tag,
+		"Watch a rollout, with `before` as the body, for apps too large for a URL"), s.followRollout)
 	handle(s, operation("PUT /v1/apps/{app}", "deploy-app", tag, "Create or update an app; pulls missing images"), s.deploy)
 	handle(s, operation("DELETE /v1/apps/{app}", "remove-app", tag, "Start removing an app"), s.down)
 	handleStream(s, operation("GET /v1/apps/{app}/logs", "logs", tag,

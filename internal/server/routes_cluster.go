@@ -178,7 +178,11 @@ func (s *Server) changeNode(ctx context.Context, ref string, change func(*store.
 	if err != nil {
 		return api.NodeView{}, err
 	}
-	return viewNode(s.cfg.State.Snapshot(), n), nil
+	snap := s.cfg.State.Snapshot()
+	if now, ok := snap.Nodes.Get(n.ID); ok {
+		n = now
+	}
+	return viewNode(snap, n), nil
 }
 
 type labelInput struct {
@@ -190,7 +194,15 @@ func (s *Server) labelNode(ctx context.Context, in *labelInput) (api.NodeView, e
 	if address := in.Body[holdfast.PublicAddressLabel]; address != "" && net.ParseIP(address) == nil && !validate.Hostname(address) {
 		return api.NodeView{}, holdfast.Errorf(holdfast.ErrInvalid, "label %s=%q: want an IP address or a host name", holdfast.PublicAddressLabel, address)
 	}
-	return s.changeNode(ctx, in.Node, func(_ *store.Snapshot, _ *store.Tx, st *holdfast.NodeStatus) (string, error) {
+	return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, tx *store.Tx, st *holdfast.NodeStatus) (string, error) {
+		if n, ok := snap.Nodes.Get(st.Node); ok && st.Role == holdfast.RoleWorker { // it cannot remove the labels that it joined with
+			next := *n
+			next.Labels = maps.Clone(n.Labels)
+			maps.DeleteFunc(next.Labels, func(key, _ string) bool { v, given := in.Body[key]; return given && v == "" })
+			if len(next.Labels) < len(n.Labels) {
+				tx.Put(&next)
+			}
+		}
 		if st.Labels == nil {
 			st.Labels = map[string]string{}
 		}

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -47,11 +48,15 @@ func (s *Server) listSecrets(ctx context.Context, _ *struct{}) ([]api.SecretView
 
 func (s *Server) createSecret(ctx context.Context, in *secretInput) (api.Changes, error) {
 	return s.commit(ctx, false, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
-		secret := holdfast.Secret{Name: in.Name, Config: in.Config, Apps: callerIn(ctx).apps}
+		c := callerIn(ctx)
+		secret := holdfast.Secret{Name: in.Name, Config: in.Config, Apps: c.apps}
+		if !c.sees(plan.NamedAfter(snap, in.Name)) { // else the caller could read what an admin later stores under the name
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "%s may not create %s: its name must begin with %s_, and with no other app's name", c, secret, strings.Join(c.apps, "_ or "))
+		}
 		if _, taken := snap.Secrets.Get(store.SecretKey(in.Name, in.Config)); taken {
 			return nil, holdfast.Errorf(holdfast.ErrConflict, "%s already exists: choose another name, or change it with holdfast secret update", secret)
 		}
-		return in.put(snap, callerIn(ctx), secret, now)
+		return in.put(snap, c, secret, now)
 	})
 }
 

@@ -44,13 +44,16 @@ func TestSecretsByRole(t *testing.T) {
 		wantError(t, errOf(scoped.UpdateSecret(ctx, name, false, grant("shop"))), holdfast.ErrForbidden, "may not manage")
 		wantError(t, errOf(scoped.RemoveSecret(ctx, name, false)), holdfast.ErrForbidden, "may not manage")
 	}
-	wantError(t, errOf(w.clients["viewer"].CreateSecret(ctx, "own", false, grant())), holdfast.ErrForbidden, "role deployer")
-	wantError(t, errOf(scoped.CreateSecret(ctx, "own", false, grant("blog"))), holdfast.ErrForbidden, "may not manage")
-	wantError(t, w.deployAs(t, "scoped", mounting("shop", "own")), holdfast.ErrNotFound, "holdfast secret create own")
-	check(t, errOf(scoped.CreateSecret(ctx, "own", false, grant())))
+	wantError(t, errOf(w.clients["viewer"].CreateSecret(ctx, "shop_own", false, grant())), holdfast.ErrForbidden, "role deployer")
+	wantError(t, errOf(scoped.CreateSecret(ctx, "shop_own", false, grant("blog"))), holdfast.ErrForbidden, "may not manage")
+	wantError(t, w.deployAs(t, "scoped", mounting("shop", "shop_own")), holdfast.ErrNotFound, "holdfast secret create shop_own")
+	for _, name := range []string{"unused", "blog_password", "shopping"} {
+		wantError(t, errOf(scoped.CreateSecret(ctx, name, false, grant())), holdfast.ErrForbidden, "begin with shop_")
+	}
+	check(t, errOf(scoped.CreateSecret(ctx, "shop_own", false, grant())))
 	wantError(t, w.deployAs(t, "scoped", mounting("shop", "any")), holdfast.ErrForbidden, "not granted")
 	wantError(t, w.deployAs(t, "scoped", mounting("shop", "blogs")), holdfast.ErrForbidden, "not granted")
-	wantError(t, w.deployAs(t, "admin", mounting("blog", "own")), holdfast.ErrForbidden, "not granted")
+	wantError(t, w.deployAs(t, "admin", mounting("blog", "shop_own")), holdfast.ErrForbidden, "not granted")
 	check(t, w.deployAs(t, "deployer", mounting("shop", "any")))
 	check(t, w.deployAs(t, "scoped", mounting("shop", "both")))
 	check(t, w.deployAs(t, "admin", mounting("blog", "both")))

@@ -22,7 +22,7 @@ func summarizeNodes(snap *store.Snapshot) []api.NodeSummary {
 		st := snap.NodeStatus(id)
 		v := api.NodeSummary{
 			Name: n.Name, ID: id, Version: n.Version, Role: cmp.Or(st.Role, holdfast.RoleMember), Leader: id == leader,
-			Liveness: cmp.Or(st.Liveness, holdfast.Alive), Drained: st.Drained, CPUs: n.CPUs, MemBytes: n.MemBytes,
+			Liveness: cmp.Or(st.Liveness, holdfast.Alive), Drained: st.Drained, Degraded: st.Degraded.Reason, CPUs: n.CPUs, MemBytes: n.MemBytes,
 		}
 		if n.Address.IsValid() {
 			v.Address = n.Address.String()
@@ -108,7 +108,8 @@ func summarizeService(snap *store.Snapshot, v api.ServiceView, spec *holdfast.Sp
 func summarizeDatabase(snap *store.Snapshot, v *api.ServiceView, spec *holdfast.DatabaseSpec) *api.DatabaseSummary {
 	db := v.Database
 	out := &api.DatabaseSummary{
-		Engine: db.Engine, Version: db.Version, Writable: db.Open && db.Alone.IsZero(), Protected: db.Protected, Reason: db.Reason, Members: []api.MemberSummary{},
+		Engine: db.Engine, Version: db.Version, Writable: db.Open && db.Alone.IsZero(), Protected: db.CanFailOver(),
+		Reason: cmp.Or(db.Reason, db.Risk), Members: []api.MemberSummary{},
 	}
 	if db.Open && !out.Writable {
 		out.Reason = "commits wait for a standby"

@@ -541,7 +541,8 @@ func TestEveryOperationHasARule(t *testing.T) {
 			if !ok || !holdfast.RoleAdmin.Covers(role) {
 				t.Errorf("%s %s (%s) has no rule in the table of access.go", strings.ToUpper(method), path, op.OperationID)
 			}
-			if role == holdfast.RoleViewer && method != "get" && op.OperationID != "renew-certificate" {
+			reads := method == "get" || op.OperationID == "follow-rollout" // its query is too long for a URL
+			if role == holdfast.RoleViewer && !reads && op.OperationID != "renew-certificate" {
 				t.Errorf("%s %s (%s) changes something, and viewers may do it", strings.ToUpper(method), path, op.OperationID)
 			}
 			delete(rules, op.OperationID)

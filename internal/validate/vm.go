@@ -57,6 +57,8 @@ func isolation(at At, s *holdfast.Spec) {
 func vmBind(at At, m holdfast.Mount) {
 	source := path.Clean(m.Source)
 	switch {
+	case source == "/":
+		at.notInVM("mount /, which includes the node's /proc, /sys and /dev")
 	case slices.ContainsFunc([]string{"/proc/", "/sys/", "/dev/"}, func(dir string) bool { return strings.HasPrefix(source+"/", dir) }):
 		at.notInVM(fmt.Sprintf("mount %s, which belongs to the node's kernel", source))
 	case path.Ext(source) == ".sock":

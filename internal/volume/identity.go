@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -15,6 +16,10 @@ import (
 func (s *Store) Follow(node string, binding func(volume string) holdfast.VolumeBinding) {
 	s.node, s.binding = node, binding
 }
+
+// UseClock sets the clock that dates volumes and snapshots. A failover compares a snapshot's date with the time of its node's death,
+// so both must come from the cluster's clock. Call it before using the store.
+func (s *Store) UseClock(now func() time.Time) { s.now = now }
 
 // Matches reports whether i is the volume that h describes, not an older or unrelated one of the same name.
 func (i Info) Matches(h holdfast.VolumeBinding) bool {

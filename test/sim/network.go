@@ -3,6 +3,9 @@ package sim
 import (
 	"slices"
 	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // network is the simulated network between nodes.
@@ -63,9 +66,9 @@ func (s *Sim) hasStore(n *node) bool {
 	return !n.down && lead > 0
 }
 
-// outage cuts a link, isolates a node, powers a node off, or heals everything.
+// outage cuts a link, isolates a node, powers a node off, degrades one, or heals everything.
 func (s *Sim) outage() {
-	switch n, k := s.node(), s.random.IntN(7); {
+	switch n, k := s.node(), s.random.IntN(8); {
 	case k < 1:
 		other := s.node()
 		s.trace("node %s: cut from %s, one way", n.id, other.id)
@@ -79,16 +82,33 @@ func (s *Sim) outage() {
 		s.trace("node %s: power off", n.id)
 		n.down, n.fence = true, 0
 		n.kill(s, "the node was restarted", func(*task) bool { return true })
+	case k < 5:
+		d := holdfast.Degradation{Reason: "its disk has failed", Severe: s.random.IntN(3) > 0}
+		s.trace("node %s: degraded: %+v", n.id, d)
+		s.degrade(n, d)
 	default:
 		s.heal()
 	}
 }
 
-// heal removes all partitions and starts the agents that are down.
+// degrade records a node's report on itself, retrying as the node does.
+func (s *Sim) degrade(n *node, d holdfast.Degradation) {
+	for s.store.Snapshot().NodeStatus(n.id).Degraded != d {
+		s.update(func(snap *store.Snapshot, tx *store.Tx) error {
+			st := *snap.NodeStatus(n.id)
+			st.Degraded = d
+			tx.Put(&st)
+			return nil
+		})
+	}
+}
+
+// heal removes all partitions, repairs all nodes and starts the agents that are down.
 func (s *Sim) heal() {
 	s.trace("all faults healed")
 	clear(s.net.cut)
 	for _, n := range s.nodes {
+		s.degrade(n, holdfast.Degradation{})
 		if n.down {
 			n.startAgent(s)
 		}

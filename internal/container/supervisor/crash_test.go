@@ -333,3 +333,18 @@ func readLog(t *testing.T, path string) (list []logs.Entry) {
 	}
 	return list
 }
+
+func TestStoppedSupervisorIsReplaced(t *testing.T) {
+	w := newWorld(t)
+	w.populate()
+	before, first := w.statuses(), w.pid()
+	if err := unix.Kill(first, unix.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer func(was time.Duration) { helloTimeout = was }(helloTimeout)
+	helloTimeout = 100 * time.Millisecond
+	w.up()
+	if got := w.statuses()["tick"]; w.pid() == first || got.PID != before["tick"].PID || got.Phase != container.Running {
+		t.Errorf("the supervisor was %d and is %d, and its container is %+v", first, w.pid(), got)
+	}
+}

@@ -18,12 +18,13 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // EnsureRunning returns a client for the supervisor at cfg.Socket. If none is running, it starts
 // this binary with the argument "supervisor" and cfg.Args. The new process gets its own session and
 // cgroup, so it outlives the caller. A supervisor of a different build is upgraded to this one
-// without disturbing its containers.
+// without disturbing its containers. One that does not respond is killed and replaced.
 func EnsureRunning(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -39,10 +40,44 @@ func EnsureRunning(ctx context.Context, cfg Config) (*Client, error) {
 	}
 	defer unlock()
 	c, err := dial(cfg.Socket)
-	if err == nil {
+	if err != nil {
+		return start(ctx, cfg)
+	}
+	pid := c.hungPID(ctx)
+	if pid == 0 {
 		return c, c.ensureBuild(ctx)
 	}
+	c.Close()
+	if err := pidfd.Kill(ctx, pid); err != nil {
+		return nil, fmt.Errorf("kill the unresponsive supervisor: %w", err)
+	}
 	return start(ctx, cfg)
+}
+
+// A supervisor hangs if it misses helloAttempts requests in a row. One timeout could be due to a pause of the caller.
+const helloAttempts = 3
+
+var helloTimeout = 5 * time.Second // tests shorten it
+
+// hungPID returns the PID of the supervisor if it accepts connections but does not respond, and otherwise 0.
+func (c *Client) hungPID(ctx context.Context) int {
+	for range helloAttempts {
+		asking, cancel := context.WithTimeout(ctx, helloTimeout)
+		_, err := c.hello(asking)
+		if cancel(); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return 0
+		}
+	}
+	w, err := c.connect()
+	if err != nil {
+		return 0
+	}
+	defer w.conn.Close()
+	peer, err := pidfd.Peer(w.conn)
+	if err != nil {
+		return 0
+	}
+	return int(peer.Pid)
 }
 
 func lockFile(path string) (unlock func(), err error) {

@@ -150,16 +150,17 @@ func (f *fence) enforce(ctx context.Context) {
 	}
 }
 
+// kill does not wait for its log messages, because the log's disk may hang.
 func (f *fence) kill(ctx context.Context, id string) {
 	f.mu.Lock()
 	first := !f.fenced[id]
 	f.fenced[id] = true
 	f.mu.Unlock()
 	if first {
-		f.log.Warn("kill container: the node's lease has expired", "id", id)
+		go f.log.Warn("kill container: the node's lease has expired", "id", id)
 	}
-	if err := f.runtime.Kill(ctx, id); err != nil && !errors.Is(err, holdfast.ErrNotFound) {
-		f.log.Error("kill fenced container", "id", id, "err", err)
+	if err := f.runtime.Kill(ctx, id); err != nil && first && !errors.Is(err, holdfast.ErrNotFound) {
+		go f.log.Error("kill fenced container", "id", id, "err", err)
 	}
 }
 

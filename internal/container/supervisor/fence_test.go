@@ -30,9 +30,17 @@ func fenced(t *testing.T, path string) (*fence, container.Runtime) {
 	return f, rt
 }
 
+// hungDisk blocks writes until it is closed. The fence must work without its log.
+type hungDisk <-chan struct{}
+
+func (d hungDisk) Write(p []byte) (int, error) {
+	<-d
+	return len(p), nil
+}
+
 func openTestFence(t *testing.T, path string, rt container.Runtime) *fence {
 	t.Helper()
-	f, err := openFence(path, rt, slog.New(slog.NewTextHandler(t.Output(), nil)))
+	f, err := openFence(path, rt, slog.New(slog.NewTextHandler(hungDisk(t.Context().Done()), nil)))
 	if err != nil {
 		t.Fatal(err)
 	}

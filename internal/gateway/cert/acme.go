@@ -1,6 +1,7 @@
 package cert
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/caddyserver/certmagic"
 	"go.uber.org/zap"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/zaplog"
 )
 
@@ -40,7 +42,16 @@ type client struct {
 
 func newACME(cfg Config, v *certStore) *acme { return &acme{cfg: cfg, store: v} }
 
-// manage sets the hosts whose certificates are managed. hosts must be sorted.
+// open creates the client if there is none.
+func (a *acme) open() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.use.Load() == nil {
+		a.use.Store(a.newClient())
+	}
+}
+
+// manage sets the hosts whose certificates this gateway obtains and renews. hosts must be sorted. Unless it is empty, call open first.
 func (a *acme) manage(hosts []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -48,10 +59,6 @@ func (a *acme) manage(hosts []string) {
 		return
 	}
 	c := a.use.Load()
-	if c == nil {
-		c = a.newClient()
-		a.use.Store(c)
-	}
 	var gone []certmagic.SubjectIssuer
 	for _, h := range a.managed {
 		if !slices.Contains(hosts, h) {
@@ -97,6 +104,30 @@ func listening(addr string) (host string, port int, off bool) {
 func (a *acme) has(name string) bool {
 	c := a.use.Load()
 	return c != nil && len(c.cache.AllMatchingCertificates(name)) > 0
+}
+
+// storedPair is the last usable certificate of a host in the store, and the records that were last examined.
+type storedPair struct {
+	cert, key *holdfast.Sealed
+	pair      *tls.Certificate
+}
+
+// stored returns the certificate that any gateway has obtained for h, or nil.
+func (a *acme) stored(h *host) *tls.Certificate {
+	issuer, last := a.use.Load().issuer.IssuerKey(), cmp.Or(h.stored.Load(), &storedPair{})
+	cert, errCert := a.store.get(certmagic.StorageKeys.SiteCert(issuer, h.Host))
+	key, errKey := a.store.get(certmagic.StorageKeys.SitePrivateKey(issuer, h.Host))
+	if errCert != nil || errKey != nil || cert == last.cert && key == last.key {
+		return last.pair
+	}
+	next := &storedPair{cert, key, last.pair}
+	certPEM, errCert := a.store.key.open(cert.Name, cert.Data)
+	keyPEM, errKey := a.store.key.open(key.Name, key.Data)
+	if pair, err := tls.X509KeyPair(certPEM, keyPEM); cmp.Or(errCert, errKey, err) == nil { // a renewal writes them one after the other
+		next.pair = &pair
+	}
+	h.stored.Store(next)
+	return next.pair
 }
 
 func (a *acme) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {

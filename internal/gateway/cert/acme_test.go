@@ -2,6 +2,7 @@ package cert
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -23,6 +24,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // authorityRig runs Pebble, Let's Encrypt's test CA, with every host resolving to loopback.
@@ -164,11 +166,58 @@ func TestACME(t *testing.T) {
 	}
 }
 
-// A running gateway renews a certificate near expiry and serves the new one.
+// readOnly is the state as a worker's gateway has it.
+type readOnly struct {
+	State
+	t *testing.T
+}
+
+func (r readOnly) Update(context.Context, func(*store.Snapshot, *store.Tx) error) error {
+	r.t.Error("a worker's gateway writes to the store")
+	return holdfast.ErrInvalid
+}
+
+// workerOf returns the manager of a worker in m's cluster.
+func workerOf(t *testing.T, m *Manager) *Manager {
+	t.Helper()
+	if err := m.cfg.State.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+		tx.Put(&holdfast.NodeStatus{Node: "w", Role: holdfast.RoleWorker})
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return newManager(t, func(c *Config) {
+		c.State, c.Node, c.KeyFile, c.ACME = readOnly{m.cfg.State, t}, "w", m.cfg.KeyFile, m.cfg.ACME
+	})
+}
+
+// A member creates the local root before any client has asked it for a certificate.
+func TestAWorkerUsesTheMembersLocalRoot(t *testing.T) {
+	m := newManager(t, nil)
+	worker, wants := workerOf(t, m), []Want{{Host: "shop.test", From: holdfast.CertLocal}}
+	worker.Apply(wants)
+	state := m.cfg.State.(*store.Store)
+	before := state.Snapshot().Revision
+	m.Apply(wants)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if _, err := state.Wait(ctx, before); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := handshake(t, worker, "shop.test", nil); err != nil {
+		t.Error(err)
+	}
+}
+
+// A running gateway renews a certificate near expiry. It serves the new one, and so does a worker.
 func TestACMERenews(t *testing.T) {
 	const validity = 8 // seconds; certmagic renews in the last third
 	m, first := obtain(t, "http", validity, 200*time.Millisecond)
+	worker := workerOf(t, m)
+	worker.Apply([]Want{{Host: "shop.test", From: holdfast.CertAuto}})
+	served := newer(t, worker, nil)
 	second := newer(t, m, first)
+	newer(t, worker, served)
 	if !second.NotAfter.After(first.NotAfter) {
 		t.Errorf("from %v to %v", first.NotAfter, second.NotAfter)
 	}

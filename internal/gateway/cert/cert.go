@@ -37,6 +37,8 @@ type State interface {
 // Config configures a Manager. State, KeyFile and Log are required.
 type Config struct {
 	State State
+	// Node is the ID of the gateway's node. A worker cannot write to the store, so its gateway serves what members' gateways obtain.
+	Node string
 	// KeyFile holds the key that encrypts stored values, as 64 hexadecimal digits. All gateways of
 	// a cluster use the same key. The file must be readable only by its owner.
 	KeyFile string
@@ -95,6 +97,7 @@ func (m *Manager) Close() { m.acme.close() }
 func (m *Manager) Apply(wants []Want) {
 	was, now := m.hosts.Load(), &hosts{byName: map[string]*host{}}
 	var managed []string
+	var local bool
 	for _, w := range wants {
 		if now.byName[w.Host] != nil {
 			continue
@@ -107,8 +110,17 @@ func (m *Manager) Apply(wants []Want) {
 		if w.From == holdfast.CertAuto {
 			managed = append(managed, w.Host)
 		}
+		local = local || w.From == holdfast.CertLocal
+	}
+	if len(managed) > 0 {
+		m.acme.open() // on a worker too, which answers challenges
 	}
 	m.hosts.Store(now)
+	if m.cfg.State.Snapshot().NodeStatus(m.cfg.Node).Role == holdfast.RoleWorker {
+		managed = nil
+	} else if local {
+		m.local.prepare()
+	}
 	slices.Sort(managed)
 	m.acme.manage(managed)
 }
@@ -137,6 +149,8 @@ type host struct {
 	Want
 	pair *tls.Certificate // CertFiles
 	err  error
+
+	stored atomic.Pointer[storedPair] // CertAuto
 }
 
 // hosts is an immutable set of hosts.
@@ -162,7 +176,7 @@ func (m *Manager) Ready(name string) bool {
 	case h == nil:
 		return false
 	case h.From == holdfast.CertAuto:
-		return m.acme.has(name)
+		return m.acme.has(name) || m.acme.stored(h) != nil
 	}
 	return h.err == nil
 }
@@ -184,6 +198,9 @@ func (m *Manager) Certificates() map[string]Validity {
 		} else if c := m.acme.use.Load(); c != nil && h.From == holdfast.CertAuto {
 			for _, obtained := range c.cache.AllMatchingCertificates(name) {
 				add(obtained.Leaf)
+			}
+			if pair := m.acme.stored(h); pair != nil && !m.acme.has(name) {
+				add(pair.Leaf)
 			}
 		}
 	}
@@ -218,6 +235,11 @@ func (m *Manager) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	case h.err != nil:
 		return nil, h.err
 	case h.From == holdfast.CertAuto:
+		if !m.acme.has(name) {
+			if pair := m.acme.stored(h); pair != nil {
+				return pair, nil
+			}
+		}
 		return m.acme.certificate(hello)
 	case h.From == holdfast.CertLocal:
 		return m.local.leaf(hello.Context(), leafName(name, hello))

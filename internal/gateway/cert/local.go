@@ -17,6 +17,7 @@ import (
 	"io/fs"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -36,6 +37,8 @@ const rootName = "local/root.pem"
 type authority struct {
 	store *certStore
 	now   func() time.Time
+
+	preparing atomic.Bool
 
 	mu     sync.Mutex
 	ca     *tls.Certificate
@@ -60,6 +63,19 @@ func (a *authority) root(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.ca.Certificate[0]}), nil
+}
+
+// prepare creates the root in the background if the store has none, because workers cannot. After a failure, the next call tries again.
+func (a *authority) prepare() {
+	if _, err := a.store.get(rootName); err == nil || !a.preparing.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		defer a.preparing.Store(false)
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		a.root(ctx) //nolint:errcheck // a handshake reports it
+	}()
 }
 
 // leaf returns a certificate for name, a host name or an address.

@@ -28,6 +28,7 @@ var ignored = map[string]string{
 	"Mount.Recursive": "Kubernetes includes submounts", "Mount.CreateHost": "hostPath creates it",
 	"Attachment.Priority": "a pod has one interface", "Port.Last": "First is used",
 	"Dependency.Optional": "the loader drops missing dependencies",
+	"Spec.Architectures":  "is not in Compose files",
 }
 
 // A new setting must be translated, reported or listed in ignored. The test only sees that the code names a field.

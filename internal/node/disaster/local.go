@@ -6,6 +6,7 @@ import (
 	"iter"
 	"log/slog"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -36,7 +37,9 @@ type LocalAPI struct {
 	Listen     func() (net.Listener, error) // opens the API's socket
 	Ready      func()                       // called when the socket is open
 	Restart    func(cause error)            // restarts the agent
-	Log        *slog.Logger
+	// Route runs the node's network from snap, and its gateway from kv, until ctx is done.
+	Route func(ctx context.Context, snap *store.Snapshot, kv store.KV) error
+	Log   *slog.Logger
 }
 
 // quorumWait is how long a starting agent waits for a quorum before it opens its socket without
@@ -99,6 +102,14 @@ func (l LocalAPI) serveLocal(ctx context.Context) error {
 	}
 	l.Log.Warn("no quorum: serve only status, logs and volume export; `holdfast cluster status` says what to do", "members", l.Cluster.MemberAddresses())
 	l.Ready()
+	var routing sync.WaitGroup
+	defer routing.Wait()
+	defer cancel()
+	routing.Go(func() {
+		if err := l.route(ctx, snap); err != nil && ctx.Err() == nil {
+			l.Log.Error("route traffic without quorum", "err", err)
+		}
+	})
 	return srv.Serve(ctx, socket)
 }
 

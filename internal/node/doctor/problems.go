@@ -2,7 +2,9 @@ package doctor
 
 import (
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
@@ -16,6 +18,40 @@ import (
 // namespace.
 func Problems(snap *store.Snapshot, node string, local *volume.Store) []api.Problem {
 	return slices.Concat(damagedVolumes(local), missingVolumes(snap), exposed(snap, node))
+}
+
+// IgnoredSettings lists the settings of a worker's agent that differ from those that it joined with, and need an admin. configured is
+// the node as its agent describes it.
+func IgnoredSettings(snap *store.Snapshot, configured holdfast.Node) (all []api.Problem) {
+	n := snap.PermittedNode(configured)
+	add := func(what, advice string) {
+		all = append(all, api.Problem{What: "a worker cannot " + what, Advice: advice, Served: true})
+	}
+	rejoin := fmt.Sprintf("drain it, run holdfast node rm %s on a member, and join again", n.Name)
+	if n.Name != configured.Name {
+		add(fmt.Sprintf("rename itself: node %s keeps its name instead of %s", n.Name, configured.Name), "start the agent with --node "+n.Name+", or "+rejoin)
+	}
+	if n.Arch != configured.Arch {
+		add(fmt.Sprintf("change its architecture: node %s is still recorded as %s", n.Name, n.Arch), rejoin)
+	}
+	var changes []string
+	for _, key := range slices.Concat(slices.Collect(maps.Keys(n.Labels)), slices.Collect(maps.Keys(configured.Labels))) {
+		if _, set := snap.NodeStatus(n.ID).Labels[key]; !set && n.Labels[key] != configured.Labels[key] {
+			changes = append(changes, key+"="+configured.Labels[key])
+		}
+	}
+	if slices.Sort(changes); len(changes) > 0 {
+		add("change its own labels: the change to --label on node "+n.Name+" is ignored",
+			fmt.Sprintf("run holdfast node label %s %s on a member", n.Name, strings.Join(slices.Compact(changes), " ")))
+	}
+	most := n.Members
+	for _, other := range snap.Nodes.All("") {
+		most = max(most, other.Members)
+	}
+	if most > 0 && configured.Members > most {
+		add(fmt.Sprintf("raise the number of members: --members %d on node %s is ignored", configured.Members, n.Name), "set it on a member's agent")
+	}
+	return all
 }
 
 func damagedVolumes(local *volume.Store) (all []api.Problem) {

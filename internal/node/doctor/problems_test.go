@@ -1,6 +1,8 @@
 package doctor
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/holdfast/holdfast"
@@ -29,5 +31,22 @@ func TestExposedServicesAreNamed(t *testing.T) {
 	}
 	if got := exposed(state.Snapshot(), "n1"); len(got) != 1 || got[0].Service != "web" || got[0].What != "why" {
 		t.Errorf("named are %+v", got)
+	}
+}
+
+func TestIgnoredSettingsNameTheCommand(t *testing.T) {
+	joined := holdfast.Node{ID: "w", Name: "n4", Members: 3, Labels: map[string]string{"zone": "a", "disk": "hdd", "old": "1"}}
+	configured := holdfast.Node{ID: "w", Name: "host", Members: 5, Labels: map[string]string{"zone": "b", "disk": "ssd", "gpu": "1"}}
+	st := holdfast.NodeStatus{Node: "w", Role: holdfast.RoleWorker, Labels: map[string]string{"zone": "b"}}
+	snap := store.NewSnapshot(1, &joined, &st)
+	got := fmt.Sprint(IgnoredSettings(snap, configured))
+	for _, want := range []string{"--node n4", "holdfast node label n4 disk=ssd gpu=1 old= on a member", "--members 5"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in %s", want, got)
+		}
+	}
+	member := store.NewSnapshot(1, &joined, &holdfast.NodeStatus{Node: "w", Role: holdfast.RoleMember})
+	if got := append(IgnoredSettings(snap, joined), IgnoredSettings(member, configured)...); len(got) > 0 {
+		t.Errorf("an unchanged worker and a member report %v", got)
 	}
 }

@@ -1,4 +1,4 @@
-// Package health writes a node's holdfast.NodeHealth record, from which package plan/alert derives alerts.
+// Package health checks a node's disks, and writes its holdfast.NodeHealth record, from which package plan/alert derives alerts.
 package health
 
 import (

@@ -43,11 +43,16 @@ type Manager struct {
 	state *store.Store
 	pins  *pins
 	peers func() []image.Peer // other nodes, tried before registries
+	// members are the peers that may say which image a name means. A worker could otherwise replace the image of any app.
+	members func() []image.Peer
 }
 
 // New returns the Manager of cfg.Store.
 func New(cfg Config) *Manager {
-	return &Manager{node: cfg.NodeID, log: cfg.Log, store: cfg.Store, state: cfg.State, pins: &pins{}, peers: cfg.peers}
+	return &Manager{
+		node: cfg.NodeID, log: cfg.Log, store: cfg.Store, state: cfg.State, pins: &pins{},
+		peers: func() []image.Peer { return cfg.peers(false) }, members: func() []image.Peer { return cfg.peers(true) },
+	}
 }
 
 // Ensure implements agent.Images.
@@ -72,15 +77,19 @@ func login(ctx context.Context, ref string, auth image.Auth) (image.Auth, error)
 }
 
 func (m *Manager) pull(ctx context.Context, ref, policy string, auth image.Auth, progress image.ProgressFunc) (image.Image, error) {
-	auth, err := login(ctx, ref, auth)
-	if err != nil {
-		return image.Image{}, err
-	}
-	return m.store.Pull(ctx, ref, image.PullOptions{Policy: policy, Auth: auth, Progress: progress, Peers: m.peers()})
+	return m.store.Pull(ctx, ref, image.PullOptions{
+		Policy: policy, Progress: progress, Peers: m.peers(),
+		Login: func(ctx context.Context) (image.Auth, error) { return login(ctx, ref, auth) },
+	})
 }
 
 // Pull implements server.Images.
 func (m *Manager) Pull(ctx context.Context, ref string, opt api.PullOptions, progress func(api.PullProgress)) (api.Image, error) {
+	if opt.Policy != "always" {
+		if err := m.store.AdoptName(ctx, ref, m.members()); err != nil {
+			return api.Image{}, err
+		}
+	}
 	img, err := m.pull(ctx, ref, opt.Policy, image.Auth(opt.Auth), func(p image.Progress) { progress(pullProgress(ref, p)) })
 	if err == nil && opt.Hold {
 		m.pins.add(img.Digest, m.store.Pin(img.Digest))
@@ -90,6 +99,9 @@ func (m *Manager) Pull(ctx context.Context, ref string, opt api.PullOptions, pro
 
 // Push implements server.Images.
 func (m *Manager) Push(ctx context.Context, ref string, auth api.RegistryAuth, progress func(api.PullProgress)) error {
+	if err := m.store.AdoptName(ctx, ref, m.members()); err != nil {
+		return err
+	}
 	known, err := login(ctx, ref, image.Auth(auth))
 	if err != nil {
 		return err
@@ -116,6 +128,11 @@ func (m *Manager) Import(ctx context.Context, ref string, hold bool, r io.Reader
 	if err == nil && hold {
 		m.pins.add(img.Digest, m.store.Pin(img.Digest))
 	}
+	for i := 0; i < len(names) && err == nil; i++ {
+		if !image.IsUnnamed(names[i]) {
+			err = m.store.ClaimName(ctx, names[i], m.members())
+		}
+	}
 	view := m.view(img)
 	view.Others = slices.DeleteFunc(names, func(name string) bool { return name == img.Ref })
 	return view, err
@@ -123,7 +140,13 @@ func (m *Manager) Import(ctx context.Context, ref string, hold bool, r io.Reader
 
 // Tag implements server.Images.
 func (m *Manager) Tag(ctx context.Context, ref, name string) error {
-	return m.store.Tag(ctx, ref, name)
+	if err := m.store.AdoptName(ctx, ref, m.members()); err != nil {
+		return err
+	}
+	if err := m.store.Tag(ctx, ref, name); err != nil {
+		return err
+	}
+	return m.store.ClaimName(ctx, name, m.members())
 }
 
 // Settle implements server.Images.
@@ -153,6 +176,9 @@ func (m *Manager) List(ctx context.Context) ([]api.Image, error) {
 
 // Get implements server.Images.
 func (m *Manager) Get(ctx context.Context, ref string) (api.Image, error) {
+	if err := m.store.AdoptName(ctx, ref, m.members()); err != nil {
+		return api.Image{}, err
+	}
 	img, err := m.store.Get(ctx, ref)
 	return m.view(img), err
 }
@@ -184,7 +210,7 @@ func (m *Manager) view(img image.Image) api.Image {
 	return api.Image{
 		Name: img.Ref, Digest: img.Digest, SizeBytes: size, Created: img.Created,
 		Platform: img.Config.OS + "/" + img.Config.Architecture, Health: compose.ImageHealth(img.Config.Config),
-		Volumes: slices.Sorted(maps.Keys(img.Config.Config.Volumes)), Env: img.Config.Config.Env,
+		Volumes: slices.Sorted(maps.Keys(img.Config.Config.Volumes)), Env: img.Config.Config.Env, Architectures: img.Architectures,
 	}
 }
 

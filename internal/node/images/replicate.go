@@ -1,12 +1,21 @@
 package images
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"maps"
 	"net/http"
+	"reflect"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/plan/imagecopy"
+	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
@@ -16,14 +25,14 @@ const PeerPath = "/images"
 
 // peers returns the nodes whose image stores are tried before a registry: all others that are not
 // dead.
-func (cfg Config) peers() []image.Peer {
+func (cfg Config) peers(onlyMembers bool) []image.Peer {
 	if cfg.Transport == nil {
 		return nil
 	}
 	snap := cfg.State.Snapshot()
 	var all []image.Peer
 	for id, n := range snap.Nodes.All("") {
-		if id == cfg.NodeID || !n.Address.IsValid() || snap.NodeStatus(id).Dead() {
+		if st := snap.NodeStatus(id); id == cfg.NodeID || !n.Address.IsValid() || st.Dead() || onlyMembers && st.Role != holdfast.RoleMember {
 			continue
 		}
 		all = append(all, image.Peer{Name: n.Name, URL: "https://" + id + PeerPath, Transport: cfg.Transport})
@@ -34,38 +43,151 @@ func (cfg Config) peers() []image.Peer {
 // PeerHandler serves the node's images to other nodes.
 func (m *Manager) PeerHandler() http.Handler { return http.StripPrefix(PeerPath, m.store.ReadOnly()) }
 
-// replicateEvery is the minimum interval between checks for images to copy.
-const replicateEvery = time.Second
+const (
+	replicateEvery = 500 * time.Millisecond // the minimum interval between checks for images to copy
+	parallelCopies = 2
+	maxCopyBackoff = time.Minute
+	reportTimeout  = 10 * time.Second
+	maxErrorText   = 300 // characters in a report
+)
 
-// Replicate keeps a local copy of every built or imported image that a release references, until
-// ctx is done. No registry has these images. Without copies they would be lost with their node, and
-// other nodes could not take over its replicas.
+// Replicate copies images to this node until ctx is done, and reports in the node's health record which ones it has. Every node
+// that can run a built or imported image keeps it, because no registry has it. Package imagecopy decides about the others.
 func (m *Manager) Replicate(ctx context.Context) error {
-	told := map[string]bool{}
-	for snap := m.state.Snapshot(); ; {
-		late := false
-		for _, ref := range imagesOf(snap) {
-			err := m.settle(ctx, ref)
-			if err == nil {
-				continue
-			}
-			if late = true; !told[ref] && ctx.Err() == nil {
-				m.log.Warn("replicate a local image", "image", ref, "err", err)
-				told[ref] = true
-			}
+	r := &replicator{Manager: m, copies: map[string]*imageCopy{}, slots: make(chan struct{}, parallelCopies)}
+	defer r.running.Wait()
+	for failing := false; ; {
+		snap := m.state.Snapshot()
+		pending := r.startCopies(ctx, snap, time.Now())
+		err := r.report(ctx)
+		if err != nil && !failing && ctx.Err() == nil {
+			m.log.Warn("report the node's images", "err", err)
 		}
+		failing = err != nil
 		if pause.For(ctx, replicateEvery) != nil {
 			return nil
 		}
-		if late { // the node that has it may be back before anything else changes
-			snap = m.state.Snapshot()
+		if pending || failing {
 			continue
 		}
-		var err error
-		if snap, err = m.state.Wait(ctx, snap.Revision); err != nil {
+		if _, err := m.state.Wait(ctx, snap.Revision); err != nil {
 			return nil //nolint:nilerr // ctx is done
 		}
 	}
+}
+
+// replicator is the state of Replicate.
+type replicator struct {
+	*Manager
+	running sync.WaitGroup
+	slots   chan struct{}
+
+	mu     sync.Mutex
+	copies map[string]*imageCopy // by reference
+}
+
+// imageCopy tracks an image that this node lacks and may have to copy.
+type imageCopy struct {
+	since   time.Time
+	active  bool
+	err     error // of the last attempt
+	backoff time.Duration
+	retry   time.Time
+}
+
+// startCopies starts the copies that are due. It reports whether any image needs another check, even if the state does not change.
+func (r *replicator) startCopies(ctx context.Context, snap *store.Snapshot, now time.Time) (pending bool) {
+	self, ok := snap.Nodes.Get(r.node)
+	if !ok {
+		return false
+	}
+	lacking := map[string]bool{}
+	for _, rel := range snap.Releases.All("") {
+		for _, ref := range rel.Spec.ImageRefs() {
+			if _, settled := r.settled.Load(*ref); !settled && *ref != "" && place.RunsImages(self, &rel.Spec) {
+				lacking[*ref] = true
+			}
+		}
+	}
+	delays := imagecopy.Delays(snap, self, r.store.Has)
+	for ref := range delays {
+		lacking[ref] = true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	maps.DeleteFunc(r.copies, func(ref string, c *imageCopy) bool { return !lacking[ref] && !c.active })
+	for ref := range lacking {
+		if r.copies[ref] == nil {
+			r.copies[ref] = &imageCopy{since: now}
+		}
+		c := r.copies[ref]
+		delay, scarce := delays[ref]
+		due := scarce && now.Sub(c.since) >= delay
+		if _, settled := r.settled.Load(ref); c.active || now.Before(c.retry) || settled && !due {
+			continue
+		}
+		c.active = true
+		r.running.Go(func() { r.fetch(ctx, ref, c, due) })
+	}
+	return len(r.copies) > 0
+}
+
+// fetch makes one attempt at c. Unless scarce is set, it copies only an image that no registry has.
+func (r *replicator) fetch(ctx context.Context, ref string, c *imageCopy, scarce bool) {
+	r.slots <- struct{}{}
+	defer func() { <-r.slots }()
+	var err error
+	if scarce {
+		_, err = r.Ensure(ctx, ref, "")
+	} else {
+		err = r.settle(ctx, ref)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err != nil && c.err == nil && ctx.Err() == nil {
+		r.log.Warn("copy an image", "image", ref, "err", err)
+	}
+	if c.active, c.err = false, err; err != nil {
+		c.backoff = min(max(2*c.backoff, time.Second), maxCopyBackoff)
+		c.retry = time.Now().Add(c.backoff)
+	}
+}
+
+// report updates the node's health record, if it is out of date.
+func (r *replicator) report(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	return r.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		h := holdfast.NodeHealth{Node: r.node}
+		if was, ok := snap.Health.Get(r.node); ok {
+			h = *was
+		}
+		if is := r.status(snap, h.Images); !reflect.DeepEqual(is, h.Images) {
+			h.Images = is
+			tx.Put(&h)
+		}
+		return nil
+	})
+}
+
+// status describes the images that services need. It keeps the errors of was, whose text may differ on each attempt.
+func (r *replicator) status(snap *store.Snapshot, was holdfast.ImageStatus) (is holdfast.ImageStatus) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for ref := range imagecopy.Needed(snap) {
+		id := imagecopy.ID(ref)
+		if r.store.Has(ref) {
+			is.Stored = append(is.Stored, id)
+		} else if c := r.copies[ref]; c != nil && c.err != nil {
+			if is.Errors == nil {
+				is.Errors = map[string]string{}
+			}
+			is.Errors[id] = cmp.Or(was.Errors[id], fmt.Sprintf("%.*s", maxErrorText, strings.TrimPrefix(c.err.Error(), "pull "+ref+": ")))
+		}
+	}
+	slices.Sort(is.Stored)
+	is.Stored = slices.Compact(is.Stored)
+	return is
 }
 
 // settle calls EnsureCopy until it has succeeded once.

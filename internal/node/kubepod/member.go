@@ -152,7 +152,7 @@ func (m *member) run(ctx context.Context, cfg membership.Config) (err error) {
 func (m *member) register(ctx context.Context) error {
 	for {
 		err := m.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-			node := m.node
+			node := snap.PermittedNode(m.node)
 			if old, known := snap.Nodes.Get(node.ID); known {
 				node.Epoch, node.Lease = old.Epoch, old.Lease
 			}

@@ -17,6 +17,7 @@ func nodes(s sink, snap *store.Snapshot) {
 		}
 		s, st := s.with("node", n.Name), snap.NodeStatus(id)
 		s.gauge("node_alive", "0 if the node has been declared dead.", number(!st.Dead()))
+		s.gauge("node_degraded", "1 if the node has found a fault in its disks or its network.", number(st.IsDegraded()))
 		s.gauge("node_member", "1 for a member, and 0 for a worker.", number(st.Role != holdfast.RoleWorker))
 		s.gauge("node_drained", "1 if the node is drained.", number(st.Drained))
 		if !n.Pod {
@@ -43,7 +44,7 @@ func databases(s sink, snap *store.Snapshot) {
 		}
 		s := s.with("app", db.App, "service", db.Service)
 		s.gauge("database_writable", "1 if the database has a primary that can commit.", number(db.Open && db.Alone.IsZero()))
-		s.gauge("database_protected", "1 if each commit is on two nodes, so that failover is automatic.", number(db.Protected))
+		s.gauge("database_protected", "1 if each commit is on two nodes, so that failover is automatic.", number(db.CanFailOver()))
 		s.gauge("database_timeline", "Increases with each promotion.", float64(db.Timeline))
 		var primary holdfast.MemberStatus
 		if st, ok := snap.Statuses.Get(db.Replica); ok && st.Database != nil {

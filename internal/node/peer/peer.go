@@ -78,6 +78,7 @@ func (p *Peer) Listen(ctx context.Context, address string) (stop func() error, _
 	handlers := relay.Streams()
 	maps.Copy(handlers, map[string]func(context.Context, *cluster.Conn){
 		lease.Stream:           p.serveHeartbeats,
+		degradationStream:      p.serveDegradation,
 		usage.LoadStream:       p.serveLoads,
 		usage.SeriesStream:     p.serveSeries,
 		gatewayproc.RateStream: p.rateSharer().Serve,

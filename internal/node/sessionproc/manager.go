@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 	"github.com/holdfast/holdfast/internal/node/warnings"
 	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
@@ -159,14 +160,15 @@ func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (al
 	}
 	snap := m.State.Snapshot()
 	for _, s := range spaces {
-		limits := snap.SessionsOf(store.ServiceKey(s.App, s.Service))
-		if limits == nil {
+		want := snap.SessionsOf(store.ServiceKey(s.App, s.Service))
+		if want == nil {
 			continue
 		}
+		limits := host.Limits(snap, want)
 		for _, l := range []struct {
 			key         string
 			used, limit int64
-		}{{"max_keys", s.Keys, limits.MaxKeys}, {"max_bytes", s.Bytes, limits.MaxBytes}} {
+		}{{"max_keys", s.Keys, limits.Keys}, {"max_bytes", s.Bytes, limits.Bytes}} {
 			if l.limit <= 0 || 10*l.used < 9*l.limit {
 				continue
 			}

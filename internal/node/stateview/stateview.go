@@ -125,9 +125,10 @@ func publicHealth(h holdfast.Health) holdfast.Health {
 	return holdfast.Health{Readiness: blank, Liveness: blank}
 }
 
-// outline reduces apps and releases for nodes that run no replica of the app. It keeps what shorten
-// keeps, the placement, update and backup settings, and the images, because every node replicates
-// built and imported images.
+// outline reduces apps and releases for nodes that run no replica of them. It keeps what shorten
+// keeps, the placement, update and backup settings, and the images, because any node may have to
+// copy them. It also keeps the capabilities, which decide the user namespace of a service whose
+// network the release shares.
 func outline(key string, value []byte) []byte {
 	switch store.TableOf(key) {
 	case "apps":
@@ -143,8 +144,10 @@ func outline(key string, value []byte) []byte {
 			s := &r.Spec
 			spec := publicSpec(s)
 			spec.Name, spec.Kind, spec.KindReason, spec.Isolation = s.Name, s.Kind, s.KindReason, s.Isolation
+			spec.Architectures = s.Architectures
 			spec.Resources, spec.Placement, spec.Mounts, spec.DependsOn = s.Resources, s.Placement, s.Mounts, s.DependsOn
 			spec.Restart, spec.Update, spec.Rollback, spec.Triggers = s.Restart, s.Update, s.Rollback, s.Triggers
+			spec.Security = holdfast.Security{Privileged: s.Security.Privileged, CapAdd: s.Security.CapAdd, CapDrop: s.Security.CapDrop}
 			for _, h := range s.Hooks.PreStart {
 				spec.Hooks.PreStart = append(spec.Hooks.PreStart, holdfast.Hook{Image: h.Image})
 			}

@@ -20,6 +20,7 @@ import (
 const (
 	QuorumLost           = "QuorumLost"
 	NodeDead             = "NodeDead"
+	NodeDegraded         = "NodeDegraded"
 	DiskNearlyFull       = "DiskNearlyFull"
 	IngressFailing       = "IngressFailing"
 	ServiceDown          = "ServiceDown"
@@ -122,7 +123,11 @@ func (f *finder) node(n *holdfast.Node) {
 		n = &holdfast.Node{ID: n.ID, Name: n.ID}
 	}
 	st := f.snap.NodeStatus(n.ID)
-	if st.Dead() {
+	if st.IsDegraded() {
+		f.add(holdfast.Alert{Node: n.Name}, NodeDegraded, criticalIf(st.Degraded.Severe && !st.Drained),
+			"repair the node; it returns to service by itself", "node %s is degraded: %s", n.Name, st.Degraded.Reason)
+	}
+	if st.Dead() && !st.Evicted {
 		f.add(holdfast.Alert{Node: n.Name, Since: st.Since}, NodeDead, criticalIf(!st.Drained),
 			"start it again, or remove it with `holdfast node rm "+n.Name+"`", "node %s is dead", n.Name)
 	}
@@ -211,6 +216,8 @@ func (f *finder) database(c *plan.ServiceCount) {
 		f.add(about(c, db.Alone), DatabaseDown, critical, advice, "database %s cannot commit, because it has no standby", name)
 	case !db.Protected && len(db.Members) > 1:
 		f.add(about(c, time.Time{}), DatabaseUnprotected, warning, advice, "database %s stores commits on one node only, and cannot fail over", name)
+	case db.Risk != "":
+		f.add(about(c, time.Time{}), DatabaseUnprotected, warning, advice, "database %s cannot fail over: %s", name, db.Risk)
 	}
 	if st, ok := f.snap.Statuses.Get(db.Replica); ok && st.Database != nil && st.Database.Backup.Error != "" {
 		f.add(about(c, time.Time{}), DatabaseBackupFailed, warning, advice, "the backup of database %s failed: %s", name, st.Database.Backup.Error)

@@ -59,6 +59,10 @@ func TestFiring(t *testing.T) {
 		{"healthy", func(*world) {}, ""},
 		{"suspect node", func(w *world) { w.node.Liveness = holdfast.Suspect }, ""},
 		{"dead node", func(w *world) { w.node.Liveness, w.health.DiskLow = holdfast.Dead, true }, "NodeDead! ServiceDown!@shop DiskNearlyFull"},
+		{"degraded node", func(w *world) { w.node.Degraded.Reason = "read-only" }, "NodeDegraded"},
+		{"evicted node", func(w *world) {
+			w.node.Liveness, w.node.Evicted, w.node.Degraded = holdfast.Dead, true, holdfast.Degradation{Reason: "hung", Severe: true}
+		}, "NodeDegraded! ServiceDown!@shop"},
 		{"maintenance", func(w *world) { w.node.Liveness, w.node.Drained, w.svc.Stopped = holdfast.Dead, true, true }, "NodeDead"},
 		{"first deploy", func(w *world) { w.status.Ready, w.svc.Stable = false, 0 }, ""},
 		{"starting", func(w *world) { w.status.Ready, w.status.State, w.replica.Created = false, holdfast.Starting, now }, ""},
@@ -78,6 +82,7 @@ func TestFiring(t *testing.T) {
 		{"no primary", func(w *world) { w.database().Open = false }, "DatabaseDown!@shop"},
 		{"new database", func(w *world) { w.database().Open, w.svc.Stable = false, 0 }, ""},
 		{"blocked commits", func(w *world) { w.database().Alone = now }, "DatabaseDown!@shop"},
+		{"a standby at risk", func(w *world) { w.database().Risk = "replay is stuck" }, "DatabaseUnprotected@shop"},
 		{"unprotected", func(w *world) { w.database().Protected = false }, "DatabaseUnprotected@shop"},
 		{"database backup", func(w *world) {
 			w.database()

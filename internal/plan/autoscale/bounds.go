@@ -51,6 +51,7 @@ type period struct {
 	schedule cron.Schedule
 	length   time.Duration
 	begin    time.Time
+	found    time.Time // when begin was computed; the wall clock may go back
 }
 
 func newPeriod(s *holdfast.ScaleSchedule) period {
@@ -63,9 +64,10 @@ func newPeriod(s *holdfast.ScaleSchedule) period {
 
 // advance finds the period that contains or follows now.
 func (p *period) advance(now time.Time) {
-	if p.schedule == nil || now.Before(p.begin.Add(p.length)) {
+	if p.schedule == nil || now.Before(p.begin.Add(p.length)) && !now.Before(p.found) {
 		return
 	}
+	p.found = now.Round(0)
 	if p.begin = p.schedule.Next(now.Add(-p.length)); p.begin.IsZero() {
 		p.schedule = nil // it never begins
 	}

@@ -151,14 +151,16 @@ func MayReport(snap *store.Snapshot, b *holdfast.Backup) bool {
 	if b.Snapshot == "" {
 		return b.Taken.IsZero()
 	}
-	if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); ok && was.Snapshot == b.Snapshot && was.Taken.Equal(b.Taken) {
+	was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node))
+	if ok && was.Snapshot == b.Snapshot && was.Taken.Equal(b.Taken) {
 		return true
 	}
 	for _, d := range Jobs(snap) {
 		switch {
 		case d.Volume.Name != b.Volume:
 		case d.Binding.Node != "":
-			return Keeps(snap, d, b.Node)
+			hasCopy := ok && was.Snapshot != ""
+			return b.Node == d.Binding.Node || slices.Contains(Holders(snap, d), b.Node) || hasCopy && Keeps(snap, d, b.Node)
 		default: // the volume is on every node that uses it
 			for _, r := range snap.Replicas.All("") {
 				if r.App == d.App && r.Node == b.Node {

@@ -93,6 +93,7 @@ func TestMayReport(t *testing.T) {
 		{"one that is to have none", "b", nil, false},
 		{"one that is to have none any more, and has the newest", "b", []any{copyOn("b", 0), drained}, true},
 		{"one that has noted that it has none", "b", []any{copyOn(holder, 0), &holdfast.Backup{Volume: "shop_data", Node: "b"}}, false},
+		{"the same, before the holder has a copy", "b", []any{&holdfast.Backup{Volume: "shop_data", Node: "b"}}, false},
 		{"one without replicas, of a volume that is at home nowhere", "b", []any{&holdfast.VolumeBinding{Volume: "shop_data"}}, false},
 		{"one with a replica, of such a volume", "b", []any{&holdfast.VolumeBinding{Volume: "shop_data"}, &holdfast.Replica{ID: "r", App: "shop", Node: "b"}}, true},
 	} {

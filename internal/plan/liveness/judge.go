@@ -17,6 +17,8 @@ type Case struct {
 	Members []string
 	// Report returns a member's latest liveness report, or nil if it has none or is dead.
 	Report func(member string) *holdfast.LivenessReport
+	// Spare means that the other nodes can take over the node's work. It matters only for a severely degraded node.
+	Spare bool
 }
 
 // Judge returns the node's new status, and whether it changed.
@@ -24,6 +26,7 @@ func Judge(c Case, now time.Time) (next holdfast.NodeStatus, changed bool) {
 	next = *c.Status
 	j := &judge{Case: c, now: now, next: &next}
 	j.confirm()
+	j.evict()
 	j.liveness()
 	j.updateWitnesses()
 	return next, j.changed
@@ -43,6 +46,25 @@ func (j *judge) confirmed() bool { return j.Node.Epoch == j.next.Epoch }
 func (j *judge) confirm() {
 	if j.confirmed() && len(j.next.FormerWitnesses) > 0 {
 		j.next.FormerWitnesses, j.changed = nil, true
+	}
+}
+
+// evictAfter outlasts one round of the nodes' checks. A single failed check has cleared by then, and a fault that all nodes share has
+// been reported by all.
+const evictAfter = 3 * time.Second
+
+// evict decides whether the witnesses ignore the node's heartbeats.
+func (j *judge) evict() {
+	s, latest := j.next, j.now.Add(evictAfter)
+	switch {
+	case !s.Degraded.Severe || !j.Spare:
+		j.changed = j.changed || s.Evicted || !s.EvictAt.IsZero()
+		s.Evicted, s.EvictAt = false, time.Time{}
+	case s.Evicted:
+	case s.EvictAt.IsZero() || s.EvictAt.After(latest): // or the clock went back
+		s.EvictAt, j.changed = latest, true
+	case !s.EvictAt.After(j.now):
+		s.Evicted, s.EvictAt, j.changed = true, time.Time{}, true
 	}
 }
 
@@ -91,7 +113,7 @@ func (j *judge) liveness() {
 	}
 	t := j.count(group)
 	switch {
-	case len(t.hear) >= votes(t.size):
+	case len(t.hear) >= votes(t.size) && !j.next.Evicted:
 		j.heard(t)
 	case j.next.Liveness == holdfast.Dead:
 	case j.lost(t):
@@ -130,6 +152,9 @@ func (j *judge) heard(t tally) {
 }
 
 func (j *judge) enter(l holdfast.Liveness, why string) {
+	if j.next.Evicted {
+		why = "evicted: " + j.next.Degraded.Reason
+	}
 	j.next.Liveness, j.next.Since, j.next.Reason, j.changed = l, j.now, why, true
 }
 

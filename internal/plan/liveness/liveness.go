@@ -25,6 +25,9 @@
 // A node that is its own only witness, or one of two, can never be voted dead, and its lease does
 // not expire. After a verdict, the node returns in the next epoch. It reads that epoch from the
 // store, so it also sees everything that was decided while it was away.
+//
+// A node that sends heartbeats but cannot work, for example because its disk hangs, is evicted: the witnesses ignore its heartbeats.
+// To the protocol that is the same as losing them.
 package liveness
 
 import (

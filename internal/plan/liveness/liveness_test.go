@@ -255,3 +255,27 @@ func TestFlapsLengthenCooldown(t *testing.T) {
 		t.Errorf("after an hour calm for %v", again)
 	}
 }
+
+func TestWitnessIgnoresAnEvictedNode(t *testing.T) {
+	w, st := liveness.NewWitness("a", 0), &holdfast.NodeStatus{Node: "n", Epoch: 1, Evicted: true}
+	now := time.Duration(0)
+	beat := func() bool {
+		now += liveness.HeartbeatInterval(liveness.DefaultLease)
+		w.Nodes(now, []*holdfast.Node{{ID: "n"}}, func(string) *holdfast.NodeStatus { return st })
+		return w.Receive(now, liveness.Heartbeat{Node: "n", Epoch: st.Epoch, Lease: liveness.DefaultLease})
+	}
+	for range 12 {
+		if beat() {
+			t.Fatal("it acknowledges a heartbeat")
+		}
+	}
+	if s := w.Report(now).Suspicions["n"]; s.Liveness != holdfast.Dead || s.Resumed {
+		t.Errorf("it reports %+v", s)
+	}
+	if st.Evicted = false; beat() || !w.Report(now).Suspicions["n"].Resumed {
+		t.Errorf("after the readmission, it reports %+v, or acknowledges the epoch of its vote", w.Report(now))
+	}
+	if st.Epoch++; !beat() {
+		t.Error("it ignores the next epoch")
+	}
+}

@@ -17,13 +17,14 @@ type Witness struct {
 
 // nodeState is what a witness knows about one node.
 type nodeState struct {
-	epoch  uint64        // the highest seen in the store or in a heartbeat
-	lease  time.Duration // the node's last known lease length
-	acked  time.Duration // last acknowledged heartbeat, or when the witness started listening
-	expiry time.Duration // the node may hold a lease until then
-	heard  time.Duration // last heartbeat, acknowledged or not; 0 if none
-	voted  bool
-	vote   uint64 // heartbeats of this epoch and earlier ones are rejected
+	epoch   uint64        // the highest seen in the store or in a heartbeat
+	lease   time.Duration // the node's last known lease length
+	acked   time.Duration // last acknowledged heartbeat, or when the witness started listening
+	expiry  time.Duration // the node may hold a lease until then
+	heard   time.Duration // last heartbeat, acknowledged or not; 0 if none
+	voted   bool
+	vote    uint64 // heartbeats of this epoch and earlier ones are rejected
+	evicted bool   // its heartbeats are ignored
 }
 
 // NewWitness returns the witness for a member that starts listening at now. Heartbeats missed
@@ -48,7 +49,9 @@ func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, status func(i
 			h.lease = min(lease, LongestLease)
 			h.expiry = max(h.expiry, h.acked+DeadAfter(h.lease))
 		}
-		h.advanceEpoch(now, status(n.ID).Epoch)
+		st := status(n.ID)
+		h.evicted = st.Evicted
+		h.advanceEpoch(now, st.Epoch)
 	}
 	maps.DeleteFunc(w.nodes, func(id string, _ *nodeState) bool { return !known[id] })
 }
@@ -83,7 +86,7 @@ func (h *nodeState) advanceEpoch(now time.Duration, epoch uint64) {
 func (w *Witness) Receive(now time.Duration, b Heartbeat) bool {
 	w.wake(now)
 	h := w.nodes[b.Node]
-	if h == nil {
+	if h == nil || h.evicted {
 		return false
 	}
 	h.heard = now

@@ -130,7 +130,10 @@ func (x *Index) Settle() { x.log = nil }
 // Key is equal for specs that allow the same nodes and rank them in the same way.
 func Key(spec *holdfast.Spec) string {
 	p := &spec.Placement
-	return strings.Join([]string{strings.Join(p.Spread, "\x00"), strings.Join(p.Constraints, "\x00"), spec.Isolation, strconv.FormatBool(p.Binpack)}, "\x01")
+	return strings.Join([]string{
+		strings.Join(p.Spread, "\x00"), strings.Join(p.Constraints, "\x00"), strings.Join(spec.Architectures, "\x00"),
+		spec.Isolation, strconv.FormatBool(p.Binpack),
+	}, "\x01")
 }
 
 // poolOf returns the nodes that spec allows. Pools are cached by Key.

@@ -107,9 +107,15 @@ func (n *Node) Eligible(spec *holdfast.Spec) bool {
 	return !n.Status.Drained && !n.Status.Dead() && n.Allowed(spec)
 }
 
-// Allowed reports whether the isolation and constraints of spec let it run on n.
+// Allowed reports whether the images, isolation and constraints of spec let it run on n.
 func (n *Node) Allowed(spec *holdfast.Spec) bool {
-	return n.supports(spec) && (n.Only || unmet(n.Node, n.Status, spec.Placement.Constraints) == "")
+	return RunsImages(n.Node, spec) && n.supports(spec) && (n.Only || unmet(n.Node, n.Status, spec.Placement.Constraints) == "")
+}
+
+// RunsImages reports whether the images of spec exist for n's architecture, or either is unknown. On Kubernetes, the scheduler
+// decides that.
+func RunsImages(n *holdfast.Node, spec *holdfast.Spec) bool {
+	return len(spec.Architectures) == 0 || n.Arch == "" || n.Pod || slices.Contains(spec.Architectures, n.Arch)
 }
 
 // supports reports whether n provides the isolation of spec. On Kubernetes, the scheduler decides that.
@@ -161,6 +167,12 @@ var filters = []filter{
 			return "does not meet " + unmet(n.Node, n.Status, w.Spec.Placement.Constraints)
 		},
 		hint: func(*Node, *Want) bool { return true },
+	},
+	{
+		refuses: func(n *Node, w *Want) bool { return !RunsImages(n.Node, w.Spec) },
+		why: func(n *Node, w *Want) string {
+			return fmt.Sprintf("is %s, but the image is for %s", n.Arch, strings.Join(w.Spec.Architectures, ", "))
+		},
 	},
 	{
 		refuses: func(n *Node, w *Want) bool { return !n.supports(w.Spec) },
@@ -232,6 +244,8 @@ func refusals(n *Node, want *Want) (refused, despite []string) {
 // unschedulable returns why n accepts no replicas at all, or "". stays is Want.Stays.
 func (n *Node) unschedulable(stays bool) string {
 	switch {
+	case n.Status.IsDegraded() && (n.Status.Evicted || !stays && !n.Only): // a replica that can run nowhere else may try
+		return "is degraded: " + n.Status.Degraded.Reason
 	case n.Status.Liveness == holdfast.Dead, n.Status.Liveness == holdfast.Suspect:
 		return "is " + string(n.Status.Liveness)
 	case n.Status.Drained && !stays:

@@ -70,6 +70,14 @@ func TestChoose(t *testing.T) {
 			name: "architecture", spec: constrained("node.platform.arch == riscv64"), node: "b",
 			nodes: []place.Node{node("a"), node("b", func(n *place.Node) { n.Arch = "riscv64" })},
 		},
+		{
+			name: "the image's architecture", spec: holdfast.Spec{Architectures: []string{"arm64"}}, node: "b",
+			nodes: []place.Node{node("a", func(n *place.Node) { n.Arch = "amd64" }), node("b", own(3), func(n *place.Node) { n.Arch = "arm64" })},
+		},
+		{
+			name: "no node of the image's architecture", spec: holdfast.Spec{Architectures: []string{"arm64", "s390x"}},
+			nodes: []place.Node{node("a", only, func(n *place.Node) { n.Arch = "amd64" })}, why: "1 node: is amd64, but the image is for arm64, s390x",
+		},
 		{name: "role", spec: constrained("node.role == worker", "node.role == manager"), nodes: []place.Node{node("a")}, node: "a"},
 		{
 			name: "spread before count", spec: holdfast.Spec{Placement: holdfast.Placement{Spread: []string{"node.labels.zone"}}}, node: "c",

@@ -42,6 +42,7 @@ func anySpec(random *rand.Rand) *holdfast.Spec {
 		s.Isolation = holdfast.IsolationVM
 	}
 	s.Placement.Binpack = pick(3)
+	s.Architectures = [][]string{nil, {"amd64"}, {"amd64", "arm64"}}[random.IntN(3)]
 	return &s
 }
 
@@ -52,6 +53,7 @@ func anyNode(random *rand.Rand, i int) place.Node {
 	n.Labels["disk"] = []string{"ssd", "hdd"}[random.IntN(2)]
 	n.Stable, n.MemoryPressure = random.IntN(6) > 0, random.IntN(6) == 0
 	n.VM = []holdfast.Accelerator{"", holdfast.KVM, holdfast.Emulation}[random.IntN(3)]
+	n.Arch = []string{"amd64", "arm64"}[random.IntN(2)]
 	n.Status.Drained = random.IntN(8) == 0
 	n.Status.Liveness = []holdfast.Liveness{"", holdfast.Alive, holdfast.Suspect, holdfast.Dead}[max(random.IntN(16)-12, 0)]
 	return n

@@ -22,8 +22,9 @@ func (f *facts) gatherDatabase(snap *store.Snapshot, svc *holdfast.Service) {
 	case !db.Alone.IsZero():
 		f.down = "commits wait for a standby"
 	}
-	if db.Protected && !slices.ContainsFunc(db.Voters, func(node string) bool { return !f.runsOn[node] }) {
-		f.standbys, f.onlyCopy, f.copies = len(db.Voters), nil, nil
+	atRisk := db.Risk != "" && db.Alone.IsZero() // such standbys are not ready, but store commits
+	if db.Protected && (atRisk || !slices.ContainsFunc(db.Voters, func(node string) bool { return !f.runsOn[node] })) {
+		f.standbys, f.failoverRisk, f.onlyCopy, f.copies = len(db.Voters), db.Risk, nil, nil
 	}
 }
 
@@ -34,6 +35,8 @@ func (f *facts) databaseWithoutNode(o *Outcome, until string, detection time.Dur
 	switch {
 	case !f.spareMember():
 		o.fails(until+": quorum would be lost", addNodes)
+	case f.failoverRisk != "":
+		o.fails("until the primary is back: "+f.failoverRisk, "see holdfast db status")
 	case f.standbys < 2 && f.spec.Database.Durability != holdfast.DurabilityPreferred:
 		o.fails("until another standby is streaming: commits need two nodes", addStandbys)
 	default:

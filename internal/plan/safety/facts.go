@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/imagecopy"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
@@ -27,6 +28,7 @@ type facts struct {
 	fenced   bool            // a replica is killed when its node's lease expires
 	pinned   bool            // no other node can take a replica over
 	noRoom   bool            // a replica of the failing node fits on no other
+	noImage  *imagecopy.Gap  // an image that the other nodes lack; nil if they have all
 
 	volumes  []string           // its local named volumes
 	onlyCopy []string           // local data that no other node has
@@ -35,7 +37,8 @@ type facts struct {
 	missing  []missingVolume
 	intact   int // ready replicas that lack no volume
 
-	standbys int // of a replicated database that can fail over
+	standbys     int    // of a replicated database, that have its commits
+	failoverRisk string // see holdfast.Database.Risk
 
 	nodes                int // that are not dead
 	members, deadMembers int
@@ -101,7 +104,7 @@ func (f *facts) gatherNodes(snap *store.Snapshot) {
 		if !st.Dead() {
 			f.nodes++
 		}
-		if c := (place.Node{Node: n, Status: st}); c.Eligible(f.spec) {
+		if c := (place.Node{Node: n, Status: st}); c.Eligible(f.spec) && !st.IsDegraded() {
 			eligible++
 		}
 		if st.Role != holdfast.RoleWorker {

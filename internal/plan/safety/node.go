@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan/imagecopy"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -35,6 +36,9 @@ func ofNode(snap *store.Snapshot, node, prefix string, now time.Time) (impacts [
 		}
 		f := gather(snap, svc, &rel.Spec, now, nonVoter)
 		f.noRoom = noRoom[store.ServiceKey(svc.App, svc.Name)]
+		if !f.spread() {
+			f.noImage = imagecopy.Without(snap, f.spec, node)
+		}
 		voters := snap.SessionVoters(store.ServiceKey(svc.App, cmp.Or(rel.Spec.Sessions.GuestOf(), svc.Name)))
 		if down, lost := f.predictionsFor(snap, svc, node, voters); down != nil {
 			down, lost = withSessionQuorum(snap, voters, node, down), withSessionQuorum(snap, voters, node, lost)
@@ -78,6 +82,9 @@ func (f *facts) predictionsFor(snap *store.Snapshot, svc *holdfast.Service, node
 		return engine.nodeDown, engine.nodeLost
 	case !f.spareMember():
 		return engine.quorumLost, engine.quorumLost
+	case f.noImage != nil && f.ready == 0 && f.down == "": // scaled to zero
+		predict := func(o *Outcome) { f.lacksImage(o, "until the node is back") }
+		return predict, predict
 	case slices.Contains(voters, node):
 		predict := func(o *Outcome) { o.Until = "for about 2s, if the session store fails over" }
 		return predict, predict

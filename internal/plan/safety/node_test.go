@@ -22,6 +22,8 @@ func database(standbys ...string) *store.Snapshot {
 
 func TestOfNode(t *testing.T) {
 	onA := &holdfast.VolumeBinding{Volume: "data", Node: "a"}
+	atRisk := database("b", "c")
+	atRisk.DatabaseOf("shop", "web").Risk = "replay is stuck"
 	for _, tt := range []struct {
 		name        string
 		snap        *store.Snapshot
@@ -42,6 +44,7 @@ func TestOfNode(t *testing.T) {
 		{"the member of two nodes", cluster(holdfast.Stateless, nil, 2, 1, 2), "a", true, "nothing is replaced"},
 		{"fenced elsewhere", cluster(holdfast.Stateful, nil, 2, 2, 1), "b", true, "its replicas are fenced"},
 		{"the primary", database("b", "c"), "a", false, "safe=true no committed transaction; for 2s"},
+		{"the primary of standbys at risk", atRisk, "a", false, "safe=false no committed transaction; until the primary is back: replay is stuck"},
 		{"one of two standbys", database("b", "c"), "b", false, "safe=true no committed transaction; not at all"},
 		{"the only standby", database("b"), "b", false, "safe=false no committed transaction; until another standby"},
 		{"a primary without standbys", database(), "a", false, "safe=false everything in data"},

@@ -2,7 +2,7 @@
 // state. It is pure. TestSafetyPredictsEachFault in test/e2e injects the faults and checks the
 // predictions.
 //
-// It may import the root package, internal/plan with liveness and place, and internal/store (for
+// It may import the root package, internal/plan with imagecopy, liveness and place, and internal/store (for
 // snapshots).
 package safety
 
@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan/imagecopy"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -68,6 +69,11 @@ func Of(snap *store.Snapshot, svc *holdfast.Service, now time.Time) *Report {
 	f := gather(snap, svc, &rel.Spec, now, false)
 	for node := range f.runsOn {
 		f.noRoom = f.noRoom || !f.spread() && !f.pinned && stranded(snap, node)[store.ServiceKey(svc.App, svc.Name)]
+	}
+	for node := range snap.Nodes.All("") {
+		if f.noImage == nil && !f.spread() && (f.runsOn[node] || f.ready == 0) {
+			f.noImage = imagecopy.Without(snap, f.spec, node)
+		}
 	}
 	kind, _ := rel.Spec.ReportedKind()
 	r := &Report{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
@@ -168,7 +174,7 @@ func (f *facts) replicaDies(o *Outcome) {
 	switch {
 	case f.ready > 1 && f.interchangeable():
 		o.Until = "not at all: other replicas serve requests"
-	case f.standbys > 1:
+	case f.standbys > 1 && f.failoverRisk == "":
 		o.Until = "for about 1s, while a standby is promoted"
 	case f.spec.Restart.Condition == "none":
 		o.fails("until it is deployed again", "set restart: always")
@@ -198,6 +204,9 @@ func (f *facts) agentDown(o *Outcome) {
 	case f.sessionHosts > 0 && f.spec.Sessions.Mode == holdfast.OwnedSessions && len(f.runsOn) < 2:
 		f.killed(o)
 		o.fails("in sessions that use both that node and another, until the agent is back", "run replicas on at least two nodes")
+	case f.noImage != nil:
+		f.killed(o)
+		f.lacksImage(o, "at other nodes, until the agent is back")
 	default: // other nodes replace its replicas
 		f.killed(o)
 		if f.sessionHosts > 0 {
@@ -258,9 +267,21 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 		o.Until = "for about 2s, while the session store fails over"
 	case spread:
 		o.Until = "not at all: replicas on other nodes serve requests"
+	case f.noImage != nil:
+		f.lacksImage(o, until)
 	default:
 		o.Until = fmt.Sprintf("for %v to detect it, then %s", f.detection(), f.startTime())
 	}
+}
+
+// lacksImage records that a replacement would depend on a registry, which may be down or refuse the node.
+func (f *facts) lacksImage(o *Outcome, until string) {
+	other := "no other node"
+	if f.noImage.Arch != "" {
+		other = "no other " + f.noImage.Arch + " node"
+	}
+	o.fails(fmt.Sprintf("%s, unless a registry serves %s: %s has that image", until, f.noImage.Image, other),
+		cmp.Or(f.noImage.Error, "wait until the image has been copied, and check again with holdfast safety"))
 }
 
 func (f *facts) quorumLost(o *Outcome) {

@@ -271,3 +271,49 @@ func TestVolumeFailover(t *testing.T) {
 		}
 	}
 }
+
+// The only replica runs on a. Its replacement must not depend on a registry.
+func TestSafeOnlyIfAnotherNodeHasTheImage(t *testing.T) {
+	const id, hook = "0123456789abcdef", "fedcba9876543210"
+	has := func(node string, ids ...string) any {
+		return &holdfast.NodeHealth{Node: node, Images: holdfast.ImageStatus{Stored: ids}}
+	}
+	release := func(change func(*holdfast.Spec)) any {
+		r := &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
+			Kind: holdfast.Stateless, Mode: holdfast.Replicated, Replicas: 1, Image: "example.com/web:1@sha256:" + id,
+		}}
+		change(&r.Spec)
+		return r
+	}
+	arm := &holdfast.Node{ID: "c", Name: "c", Arch: "arm64"}
+	for name, tt := range map[string]struct {
+		state []any
+		why   string // "" if it is safe
+	}{
+		"no copy": {nil, "unless a registry serves example.com/web:1: no other node has that image; wait until"},
+		"a copy":  {[]any{has("d", id)}, ""},
+		"a copy on a dead node": {
+			[]any{has("d", id), &holdfast.NodeStatus{Node: "d", Role: holdfast.RoleWorker, Liveness: holdfast.Dead}}, "no other node has that image",
+		},
+		"the copy failed": {
+			[]any{&holdfast.NodeHealth{Node: "b", Images: holdfast.ImageStatus{Errors: map[string]string{id: "disk full"}}}}, "node b cannot copy it: disk full",
+		},
+		"no copy of a hook's image": {
+			[]any{has("d", id), release(func(s *holdfast.Spec) { s.Hooks.PreStart = []holdfast.Hook{{Image: "migrate@sha256:" + hook}} })}, "serves migrate:",
+		},
+		"no copy for one architecture":    {[]any{has("d", id), arm}, "no other arm64 node has that image"},
+		"that architecture cannot run it": {[]any{has("d", id), arm, release(func(s *holdfast.Spec) { s.Architectures = []string{"amd64"} })}, ""},
+	} {
+		state := append([]any{release(func(*holdfast.Spec) {}), has("a", id, hook)}, tt.state...)
+		snap := cluster(holdfast.Stateless, nil, 4, 3, 1, state...)
+		for _, fault := range []safety.Fault{safety.AgentDown, safety.NodeDown, safety.NodeLost} {
+			if o := outcome(snap, fault); o.Safe != (tt.why == "") || !strings.Contains(o.Until+"; "+o.Remedy, tt.why) {
+				t.Errorf("%s: %+v, want %q", name, o, tt.why)
+			}
+		}
+		points := safety.SinglePoints(snap, "shop", time.Time{})
+		if tt.why == "" && len(points) > 0 || tt.why != "" && (len(points) != 1 || !strings.Contains(points[0].Effect+"; "+points[0].Remedy, tt.why)) {
+			t.Errorf("%s: single points %+v, want %q", name, points, tt.why)
+		}
+	}
+}

@@ -48,6 +48,7 @@ function stateOn(cluster, node) {
 }
 
 function nodeHealth(node, occupied) {
+  if (node.degraded) return { tone: node.liveness === 'dead' ? 'critical' : 'warning', text: 'Degraded' };
   if (node.liveness !== 'alive') return { tone: node.liveness === 'dead' ? 'critical' : 'warning', text: capitalize(node.liveness) };
   if (node.drained && occupied) return { tone: 'warning', text: 'Drained, not empty' };
   return node.drained ? { text: 'Drained' } : { tone: 'good', text: 'Alive' };

@@ -13,6 +13,7 @@ function backupState({ backup, writable }) {
 
 function protection(db) {
   if (!db.writable) return { tone: 'critical', text: 'Not writable' };
+  if (db.reason) return { tone: 'warning', text: 'Cannot fail over' };
   return db.protected ? { tone: 'good', text: 'Each commit is on two nodes' } : { tone: 'warning', text: 'Commits are on one node only' };
 }
 
