@@ -13,12 +13,12 @@ export GOFLAGS += -trimpath
 # Debian packages for `make demo`, and the additional ones for `make test-e2e`.
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
-	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql-client curl tmux redis-server redis-tools \
-	python3-redis python3-celery python3-rq php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus keepalived
+	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql curl tmux redis-server redis-tools \
+	python3-redis python3-celery python3-rq php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus keepalived e2fsprogs
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults agent-outage setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults agent-outage setup-db db-failover db-admin db-restore db-faults db-gap db-pgbench db-apps db-mutants fsync-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -56,9 +56,9 @@ demo: setup build examples/arcade/secrets/db_password examples/arcade/secrets/jw
 demo-down: build ## remove the demo
 	@./scripts/demo-down $(BIN)
 
-cluster: build ## a cluster of 3 nodes on this machine, to play with and to break
+cluster: build ## a cluster of 3 nodes on this machine, to play with and to break; DISK=4g allows disk faults
 	@$(GO) build -o bin/cluster ./test/netlab/cluster
-	@HOLDFAST_BIN=$(abspath $(BIN)) bin/cluster up
+	@HOLDFAST_BIN=$(abspath $(BIN)) bin/cluster up $(if $(DISK),-disk $(DISK))
 
 cluster-down: ## remove that cluster
 	@bin/cluster down
@@ -105,8 +105,12 @@ soak: ## half an hour of rollouts, crashes and misbehaving clients at the gatewa
 starts: setup-test build ## start ordinary apps 20 times, each time from nothing: all must work the first time
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAnOrdinaryAppWorksTheFirstTime -starts 20
 
-faults: setup-test build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
-	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
+# The random fault runs take FAULTS=n, SEED=n, and ONLY=REGEXP, which selects faults by their description.
+FAULTS ?= 100
+SEED   ?= $(shell date +%s)
+
+faults: setup-test build ## 100 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
+	$(GO) test ./test/e2e -run 'TestNoSessionIsLostUnderFaults|TestMemberRoutesAfterRebootWithoutQuorum' -v -timeout 2h -faults $(FAULTS) -faultseed $(SEED) -only '$(ONLY)'
 
 agent-outage: setup-test build ## kill the agents of the session leader, a worker and a follower for 60 s each; no request may fail
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -run TestSessionsNeedNoAgent -v -count 1 -agentoutage 60s
@@ -136,8 +140,12 @@ vm-contract: setup-test ## run the runtime's contract suite on virtual machines;
 db-failover: setup-db ## run the failover tests of one database engine: ENGINE=postgres, postgres18, mariadb or mysql
 	$(DB_TEST) -run 'TestDatabase(Failover|ServesWithoutQuorum|ForcedPromotion|KeepsALargeTransaction)/$(ENGINE:18=)'
 
+db-admin: setup-db ## run an administrator's commands against real servers; ENGINE=mariadb or mysql (test-e2e covers PostgreSQL)
+	@$(if $(CONDA_$(ENGINE)),true,./scripts/install mariadb-server mariadb-backup)
+	PATH=/opt/holdfast-$(ENGINE)/bin:$$PATH $(GO) test ./internal/database/mysql -v -count 1 -timeout 30m -engine $(ENGINE)
+
 db-faults: setup-db ## hit a replicated database with 100 random faults; ENGINE as above, and SEED=n repeats a run
-	$(DB_TEST) -run TestDatabaseSurvivesFaults -dbfaults 100 -dbseed $(or $(SEED),$(shell date +%s))
+	$(DB_TEST) -run TestDatabaseSurvivesFaults -dbfaults $(FAULTS) -dbseed $(SEED) -only '$(ONLY)'
 
 db-restore: setup-db /opt/holdfast-seaweedfs ## drop a table, destroy all nodes, and restore from an S3 server; ENGINE as above
 	$(DB_TEST) -run TestDatabaseRestore -seaweedfs /opt/holdfast-seaweedfs/bin/weed
@@ -155,6 +163,9 @@ db-apps: setup-db ## cut the primary's power under WordPress, Django and the arc
 
 db-mutants: setup-db ## check that the fault test catches builds with asynchronous replication or without the seal
 	$(DB_TEST) -run TestDatabaseCheckerFindsBrokenBuilds
+
+fsync-mutants: setup-test build ## check that the power cut test catches builds that lack an fsync
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -run TestPowerCutFindsMissingFsyncs -mutants
 
 KUBE_TEST = HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/kube -v -count 1 -timeout 2h -kubernetes /opt/holdfast-kubernetes/bin
 
@@ -180,8 +191,8 @@ redis-suite: setup-test ## Redis' own tests, from Debian's source package, again
 	$(GO) test ./internal/session -run TestRedisSuite -v -count 1 -timeout 1h -suite "$$(./scripts/redis-suite)"
 
 chaos: setup-test build ## hit three nodes with 100 random faults, one after the other; SEED=n repeats a run
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAClusterSurvivesChaos -chaos 100 \
-		-chaosseed $(or $(SEED),$(shell date +%s))
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAClusterSurvivesChaos -chaos $(FAULTS) \
+		-chaosseed $(SEED) -only '$(ONLY)'
 
 overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)

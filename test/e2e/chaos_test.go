@@ -20,20 +20,15 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
 var (
-	chaosCount = flag.Int("chaos", 0, "number of faults in TestAClusterSurvivesChaos; above 20, it also runs PostgreSQL and hits members and disks")
+	chaosCount = flag.Int("chaos", 0, "number of faults in TestAClusterSurvivesChaos; above 20, it also runs PostgreSQL and changes the members")
 	chaosSeed  = flag.Uint64("chaosseed", 1, "seed of the random faults")
 	chaosOnly  = flag.String("chaosonly", "", "make only these faults, in order: any of demote,shrink,remove,replace,wipe,corrupt,full,recover")
 )
-
-// chaosFaults lists the faults injected into nodes.
-var chaosFaults = []netlab.Kind{
-	netlab.CutPower, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets, netlab.AgentDies, netlab.AgentHangs,
-	netlab.ContainerDies, netlab.ProcessDies("gateway"), netlab.ProcessDies("supervisor"), netlab.ProcessDies("session-store"),
-}
 
 // chaosApp has a stateless service, a singleton service, and a service with owned sessions. A file
 // lock shared by all nodes detects two instances of the singleton.
@@ -71,10 +66,8 @@ func TestAClusterSurvivesChaos(t *testing.T) {
 		t.Skip("a long fault run: make chaos")
 	}
 	s, whole := netlab.Cluster(t, 3), *chaosCount > 20
-	if whole || *chaosOnly != "" {
-		for _, n := range s.Nodes {
-			n.LimitDisk("2g")
-		}
+	for _, n := range s.Nodes {
+		n.LimitDisk("2g")
 	}
 	startAll(t, s)
 	c := newChaos(t, s)
@@ -90,6 +83,9 @@ func TestAClusterSurvivesChaos(t *testing.T) {
 	defer cancel()
 	for _, v := range c.visitors {
 		clients.Go(func() { v.run(ctx) })
+	}
+	for _, n := range s.Nodes {
+		clients.Go(func() { c.browse(ctx, n) })
 	}
 	if l != nil {
 		clients.Go(func() { l.run(ctx) })
@@ -122,6 +118,7 @@ type chaos struct {
 	segment  *netlab.Segment
 	shared   string // directory of the sole service's lock
 	visitors []*roamingClient
+	status   *statusWatch
 	round    int
 }
 
@@ -132,10 +129,24 @@ func newChaos(t *testing.T, s *netlab.Segment) *chaos {
 		t.Fatal(err)
 	}
 	deploy(t, s.Nodes[0], fmt.Sprintf(chaosApp, repository(t), c.shared))
+	c.status = watchStatus(t, s)
 	for i := range 6 {
-		c.visitors = append(c.visitors, newWanderer(t, s.Nodes, i))
+		v := newWanderer(t, s.Nodes, i)
+		v.served = func() { c.status.served(fmt.Sprint("session ", i)) }
+		c.visitors = append(c.visitors, v)
 	}
 	return c
+}
+
+// browse requests the stateless and the singleton service through n's gateway until ctx is canceled.
+func (c *chaos) browse(ctx context.Context, n *netlab.Node) {
+	for pause.For(ctx, 250*time.Millisecond) == nil {
+		for _, path := range []string{"/hello/", "/sole/"} {
+			if _, err := (app{Node: n}).get(path); err == nil {
+				c.status.served(path + " through " + n.Name)
+			}
+		}
+	}
 }
 
 // faults returns the fixed faults that target the leader, followed by seeded random ones.
@@ -143,7 +154,7 @@ func (c *chaos) faults(whole bool) []netlab.Fault {
 	if *chaosOnly != "" {
 		return c.named(strings.Split(*chaosOnly, ","))
 	}
-	kinds := slices.Clone(chaosFaults)
+	kinds := slices.Clone(sessionFaults)
 	hold, lossy := 3*time.Second, 5*time.Second
 	if whole {
 		hold, lossy = 10*time.Second, 30*time.Second
@@ -161,10 +172,10 @@ func (c *chaos) faults(whole bool) []netlab.Fault {
 		{Text: "what another sends to the leader is dropped", Node: lead, Hold: hold, Break: func() { s.Cut(other, lead) }, Mend: heal},
 		{Text: "the leader loses 50% of its packets", Node: lead, Hold: lossy, Break: func() { s.Lose(50, lead) }, Mend: heal},
 	}
-	for _, f := range s.Faults(*chaosSeed, kinds...) {
-		if len(list) >= *chaosCount {
-			break
-		}
+	if *faultPattern != "" {
+		list = nil
+	}
+	for _, f := range randomFaults(s, *chaosSeed, *chaosCount-len(list), kinds...) {
 		list = append(list, f)
 	}
 	return list
@@ -194,6 +205,7 @@ func (c *chaos) settle() {
 		n.Eventually(2*time.Minute, "the cluster is whole, as "+n.Name+" sees it", func() error { return c.checkHealthy(n) })
 	}
 	c.awaitCounts()
+	c.status.awaitAll()
 	if two, err := os.ReadFile(filepath.Join(c.shared, "lock.two")); err == nil {
 		c.t.Errorf("the slot of a stateful service has two owners: %s", two)
 	}
@@ -231,8 +243,8 @@ func (c *chaos) checkHealthy(n *netlab.Node) error {
 	}
 	for _, other := range v.Nodes {
 		st := other.Status
-		if st.Liveness != "" && st.Liveness != holdfast.Alive {
-			return fmt.Errorf("node %s is %s", other.Name, st.Liveness)
+		if !works(st) {
+			return fmt.Errorf("node %s is %s %s", other.Name, st.Liveness, st.Degraded.Reason)
 		}
 		if was, now := fmt.Sprint(c.round-1), st.Labels["round"]; c.round > 1 && now != was && now != fmt.Sprint(c.round) {
 			return fmt.Errorf("the state says round %q of node %s, %s was acknowledged", now, other.Name, was)
@@ -264,6 +276,7 @@ type roamingClient struct {
 	t       *testing.T
 	clients []*http.Client // of the nodes
 	at      int            // the node that responded last
+	served  func()         // called after each increment
 	counted atomic.Int64
 	open    int64 // requests without a response, which may have been applied
 }
@@ -322,10 +335,11 @@ func (v *roamingClient) count() error {
 	}
 	v.open -= n - before - 1
 	v.counted.Store(n)
+	v.served()
 	return nil
 }
 
-// No request fails while a node is drained under load through every gateway, including its own.
+// No request fails while a node is drained under load through every gateway, including its own. The node's disk then turns read-only.
 func TestANodeIsDrainedUnderLoad(t *testing.T) {
 	s := three(t)
 	a := deploy(t, s.Nodes[0], serverApp(t, 6, `VERSION=one`, ""))
@@ -351,4 +365,28 @@ func TestANodeIsDrainedUnderLoad(t *testing.T) {
 			return nil
 		})
 	})
+	avoidsAReadOnlyNode(a, leads, drained)
+}
+
+// avoidsAReadOnlyNode checks that n, whose ID is id, gets no replicas while it cannot create containers, and keeps those that it has.
+func avoidsAReadOnlyNode(a app, n *netlab.Node, id string) {
+	awaitState := func(want string) {
+		a.Eventually(time.Minute, n.Name+" is "+want, func() error {
+			if out := a.run("node", "ls"); strings.Contains(out, "containers is read-only") != (want == "degraded") {
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	dir := filepath.Join(n.DataDir(), "containers")
+	n.Output("sh", "-ec", `mount --rbind "$0" "$0"; mount -o remount,bind,ro "$0"`, dir)
+	awaitState("degraded")
+	since := time.Now()
+	a.run("scale", "web=9")
+	kept := slices.DeleteFunc(a.waitReady("web", 9), func(r api.ReplicaView) bool { return r.Node != id })
+	if len(kept) == 0 || slices.ContainsFunc(kept, func(r api.ReplicaView) bool { return r.Created.After(since) }) {
+		a.T.Errorf("the degraded node has %+v", kept)
+	}
+	n.Output("mount", "-o", "remount,bind,rw", dir)
+	awaitState("healthy")
 }

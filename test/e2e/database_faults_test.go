@@ -18,7 +18,8 @@ import (
 )
 
 var (
-	databaseFaults = flag.Int("dbfaults", 0, "number of faults in TestDatabaseSurvivesFaults; `make db-faults`")
+	databaseFaults = flag.Int("dbfaults", 2, "number of random faults in TestDatabaseSurvivesFaults; `make db-faults`")
+	databaseDisk   = flag.String("dbdisk", ".", "the directory of each node's data that is on the disk that fails, such as volumes")
 	databaseSeed   = flag.Uint64("dbseed", 1, "seed of those faults")
 	databaseLong   = flag.Bool("dblong", false, "run the database tests that are too slow for CI")
 )
@@ -40,33 +41,69 @@ func replicatedBank(t *testing.T, s *netlab.Segment) *bank {
 	return b
 }
 
-// TestDatabaseSurvivesFaults injects random faults under concurrent transactions. After each, all three members must be back,
-// with every acknowledged row.
+// TestDatabaseSurvivesFaults breaks the primary's disk and network under concurrent transactions, and then injects random faults.
+// After each, all three members must be back, with every acknowledged row.
 func TestDatabaseSurvivesFaults(t *testing.T) {
-	if *databaseFaults == 0 {
-		t.Skip("it takes long: make db-faults")
-	}
+	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {
-		n.LimitDisk("2g")
+		n.AddDisk(*databaseDisk, "2g")
 	}
 	startAll(t, s)
 	b := replicatedBank(t, s)
 	w := b.startTellers(2, 20*time.Millisecond)
+	w.status.Store(watchStatus(t, s))
+	w.keepsASlowPrimary()
+	w.replacesADegradedPrimary("a hung disk", "does not complete writes", (*netlab.Node).HangDisk)
+	w.replacesADegradedPrimary("a broken container network", "cannot reach containers", s.BreakContainerNetwork)
+
 	t.Logf("seed %d", *databaseSeed)
-	for i, fault := range s.Faults(*databaseSeed,
-		netlab.CutPower, netlab.AgentDies, netlab.AgentHangs, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets, netlab.DiskFull,
+	for i, fault := range randomFaults(s, *databaseSeed, *databaseFaults,
 		b.primaryLosesPower, b.primaryIsCutOff, b.serverHangs, b.serverDies, b.secondFaultInPromotion, b.secondFaultInClone, allLosePower,
 	) {
 		w.during(fmt.Sprintf("fault %d", i), func() {
 			fault.Do()
+			w.status.Load().awaitAll()
 			b.protected(b.Node, 2)
 		})
-		if w.mustAudit(b.Node); i == *databaseFaults {
-			break
-		}
+		w.mustAudit(b.Node)
 	}
 	t.Logf("%d transactions were acknowledged, and none is lost; %s", len(w.acknowledged()), b.run("db", "status"))
+}
+
+// keepsASlowPrimary checks that a primary whose disk takes 200 ms for each write is neither replaced nor reported.
+func (w *tellers) keepsASlowPrimary() {
+	primary, _ := w.protected(w.Node, 2)
+	w.during("a slow disk", func() {
+		netlab.Fault{
+			Text: "the primary's disk is slow", Node: primary, Hold: 10 * time.Second, // longer than a disk may hang
+			Break: func() { primary.SlowDisk(200 * time.Millisecond) }, Mend: primary.MendDisk,
+		}.Do()
+	})
+	if now, _ := w.protected(w.Node, 2); now != primary || strings.Contains(w.run("events"), "degraded") {
+		w.T.Errorf("the primary was on %s and is on %s:\n%s", primary.Name, now.Name, w.run("events"))
+	}
+}
+
+// replacesADegradedPrimary checks that commits resume while a fault lasts, that the status gives its reason, and that the node returns.
+func (w *tellers) replacesADegradedPrimary(what, reason string, fault func(*netlab.Node)) {
+	primary, others := w.protected(w.Node, 2)
+	at := app{others[0], w.dir}
+	w.during(what, func() {
+		fault(primary)
+		if now, _ := w.protected(at.Node, 1); now == primary {
+			w.T.Fatalf("the primary is still on %s", primary.Name)
+		}
+	})
+	for _, command := range []string{"node ls", "cluster status", "alerts"} {
+		if out := at.run(strings.Fields(command)...); !strings.Contains(out, "degraded") || !strings.Contains(out, reason) {
+			w.T.Errorf("holdfast %s does not show %s:\n%s", command, what, out)
+		}
+	}
+	primary.MendDisk()
+	w.segment.Heal()
+	w.protected(at.Node, 2)
+	w.mustAudit(at.Node)
 }
 
 func (b *bank) primaryLosesPower(*netlab.Segment, *rand.Rand) netlab.Fault {

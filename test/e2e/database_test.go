@@ -116,7 +116,7 @@ func (b *bank) protected(n *netlab.Node, standbys int) (primary *netlab.Node, ot
 			return err
 		}
 		s := b.at(n).service("db")
-		if db = s.Database; db == nil || !db.Open || db.Successor != "" || len(db.Voters) != standbys || len(db.Sync) != standbys || s.Ready != standbys+1 {
+		if db = s.Database; db == nil || !db.Open || db.Risk != "" || db.Successor != "" || len(db.Voters) != standbys || len(db.Sync) != standbys || s.Ready != standbys+1 {
 			return errors.New(n.Try(n.Dir, "db", "status", "--app", s.App).Out)
 		}
 		return nil
@@ -144,6 +144,8 @@ type tellers struct {
 	*bank
 	next atomic.Int64
 	stop func()
+	// status, if set, is told of each commit.
+	status atomic.Pointer[statusWatch]
 
 	mu      sync.Mutex
 	commits []commit // in the order of their acknowledgment
@@ -184,6 +186,9 @@ func (w *tellers) session(ctx context.Context, n *netlab.Node, pause time.Durati
 			c.acked = time.Now()
 			w.commits = append(w.commits, c)
 			w.mu.Unlock()
+			if status := w.status.Load(); status != nil {
+				status.served("commits through " + n.Name)
+			}
 		}
 	}
 }
@@ -299,6 +304,10 @@ func testFailover(t *testing.T, e engine) {
 		t.Errorf("a superuser writes on a standby: exit %d: %s", r.Code, r.Err)
 	}
 
+	if b.name == holdfast.Postgres { // the roles in a dump of another replicated database, whose manager has another password
+		b.run("exec", "db", "sh", "-c", `pg_dumpall --roles-only | sed "/^ALTER ROLE holdfast_manager/s/PASSWORD '[^']*'/PASSWORD 'other'/" >/tmp/roles.sql &&
+			grep -q "PASSWORD 'other'" /tmp/roles.sql && psql -qf /tmp/roles.sql`)
+	}
 	w.during("a power cut of the primary's node", func() {
 		b.segment.Isolate(primary) // first, so that it writes what no standby gets
 		time.Sleep(200 * time.Millisecond)
@@ -309,6 +318,24 @@ func testFailover(t *testing.T, e engine) {
 	primary.Boot()
 	primary.StartAgain()
 	primary, _ = b.protected(others[0], 2)
+
+	if b.name == holdfast.Postgres {
+		b.query("db", "ALTER SYSTEM SET max_connections = 120")
+		w.during("a switchover to a higher limit", func() { // it restarts the old primary, whose standbys then lack the limit
+			b.run("db", "switchover")
+			b.protected(b.Node, 2)
+			b.run("db", "switchover", "--node", primary.Name)
+		})
+		b.query("db", "CREATE TABLE raised AS SELECT current_setting('max_connections')")
+		b.Eventually(time.Minute, "the standbys replay again", func() error {
+			const replayed = "SELECT count(*) FROM pg_stat_replication, raised WHERE current_setting = '120' AND replay_lsn >= pg_current_wal_lsn() - 1024"
+			if got := b.query("db", replayed); got != "2" {
+				return errors.New(got + " do")
+			}
+			return nil
+		})
+		b.protected(b.Node, 2)
+	}
 
 	b.describe(b.replicated() + "\n    command: " + b.option)
 	w.during("an update", func() { b.run("up", "--no-deps", "db") })

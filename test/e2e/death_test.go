@@ -42,7 +42,7 @@ func startAll(t *testing.T, s *netlab.Segment) {
 
 // A service is spread over three nodes, and one loses power under load. Its replicas are
 // rescheduled, and clients of the other gateways see no errors. The timings are logged for the
-// benchmarks page.
+// benchmarks page. A service whose registry only the lost node could use is rescheduled too.
 func TestADeadNodesReplicasAreRescheduled(t *testing.T) {
 	for _, leads := range []bool{false, true} {
 		t.Run(map[bool]string{true: "the leader", false: "another"}[leads], func(t *testing.T) { loseNode(t, leads) })
@@ -62,12 +62,19 @@ func loseNode(t *testing.T, leads bool) {
 	}
 	reachAll(t, a, a.ready("web"))
 	lost, lostID, rest := choose(s, expectMembers(t, a.Node, 3), leads)
+	private := deployFromPrivateRegistry(a, lost, rest)
 	a.Node = rest[0]
 	a.underLoadAt(rest, 50, "/slow?ms=20", func() {
 		l := loss{off: time.Now()}
 		lost.PowerOff()
 		a.Eventually(2*time.Minute, "six replicas on the two that are left", func() error { return l.look(a, lostID) })
 		l.log(t, leads)
+	})
+	private.Eventually(time.Minute, "the private image runs on another node", func() error {
+		if ready := private.ready("private"); len(ready) != 1 || ready[0].Node == lostID {
+			return fmt.Errorf("ready: %+v", ready)
+		}
+		return nil
 	})
 	var view api.ClusterView
 	a.Eventually(time.Minute, "the node counts as dead", func() (err error) {

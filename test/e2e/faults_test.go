@@ -28,13 +28,6 @@ var (
 	faultSeed  = flag.Uint64("faultseed", 1, "seed of the random faults")
 )
 
-// storeFaults lists the faults injected into nodes that store sessions.
-var storeFaults = []netlab.Kind{
-	netlab.ContainerDies, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets,
-	netlab.AgentDies, netlab.AgentHangs, netlab.ProcessDies("gateway"), netlab.DiskFull,
-	netlab.ProcessDies("session-store"), netlab.ProcessHangs("session-store"), netlab.ProcessStops("session-store"),
-}
-
 const (
 	liveSessions = 10_000
 	hotKeys      = 8 // keys of each kind that all clients write
@@ -64,7 +57,7 @@ func TestNoSessionIsLostUnderFaults(t *testing.T) {
 	cart := a.waitReady("cart", 1)[0]
 	on, _ := nodeOf(t, s, cart.Node)
 	url := app{on, a.dir}.environ(cart, "REDIS_URL")
-	e := &experiment{segment: s, url: url, acked: map[*netlab.Node][]int64{}, heard: map[string]int{}}
+	e := &experiment{segment: s, status: watchStatus(t, s), url: url, acked: map[*netlab.Node][]int64{}, heard: map[string]int{}}
 	e.settle()
 	e.fill(t)
 	t.Logf("go test ./test/e2e -run %s -faults %d -faultseed %d", t.Name(), *faultCount, *faultSeed)
@@ -81,19 +74,17 @@ func TestNoSessionIsLostUnderFaults(t *testing.T) {
 		clients.Go(func() { e.play(ctx, app{n, a.dir}) })
 	}
 	var gaps []time.Duration
-	for i, f := range s.Faults(*faultSeed, storeFaults...) {
+	for _, f := range randomFaults(s, *faultSeed, *faultCount, sessionFaults...) {
 		leads := e.leader() == f.Node
 		begin := monotonic()
 		mended := f.Do()
+		e.status.awaitAll()
 		e.settle()
 		gap, on := e.gap(f.Node, begin, monotonic())
 		t.Logf("  its node led: %t; longest time without an acknowledged write: %s, on %s; settled after %s", leads,
 			gap.Round(time.Millisecond), on, time.Since(mended).Round(time.Millisecond))
 		if leads {
 			gaps = append(gaps, gap)
-		}
-		if i == *faultCount || t.Failed() {
-			break
 		}
 	}
 	cancel()
@@ -109,6 +100,7 @@ func TestNoSessionIsLostUnderFaults(t *testing.T) {
 // service web.
 type experiment struct {
 	segment *netlab.Segment
+	status  *statusWatch
 	url     string
 	history history.History
 
@@ -315,6 +307,7 @@ func (e *experiment) answered(n *netlab.Node, number int, op history.Op, text st
 	if op.Kind == history.Get {
 		return
 	}
+	e.status.served("session writes on " + n.Name)
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.acked[n] = append(e.acked[n], now)

@@ -28,8 +28,8 @@ func TestSecretsAndProjectFilesReachEveryNode(t *testing.T) {
 	a.write(strings.NewReplacer("replicas: 1", "mode: global", "parallelism: 1", "parallelism: 0").Replace(serverApp(t, 1, "", `    volumes: ["./app.conf:/etc/app.conf:ro", "./site:/srv:ro"]
     secrets: [token]
     configs: [motd]
-secrets: {token: {external: true, name: api_token}}
-configs: {motd: {external: true}}
+secrets: {token: {external: true, name: shop_token}}
+configs: {motd: {external: true, name: shop_motd}}
 `)))
 	write := func(name, text string) {
 		t.Helper()
@@ -41,8 +41,8 @@ configs: {motd: {external: true}}
 		t.Helper()
 		write("app.conf", version)
 		write("site/index.html", version)
-		l.ok(dir, "secret", verb, "--config", "motd", "app.conf")
-		cmd := l.command(dir, "secret", verb, "api_token")
+		l.ok(dir, "secret", verb, "--config", "shop_motd", "app.conf")
+		cmd := l.command(dir, "secret", verb, "shop_token")
 		cmd.Stdin = strings.NewReader(version)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("secret %s: %v: %s", verb, err, out)
@@ -76,7 +76,7 @@ configs: {motd: {external: true}}
 	}
 
 	write("site/large", fmt.Sprint(rand.Perm(100_000))) // so the directory travels in an image
-	says("holdfast secret create api_token", true, "up")
+	says("holdfast secret create shop_token", true, "up")
 	edit("create", "one")
 	private := filepath.Join(dir, "app.conf") // to the container's user
 	if err := errors.Join(os.Chmod(private, 0o600), os.Chown(private, 65532, 65532)); err != nil {
@@ -89,7 +89,7 @@ configs: {motd: {external: true}}
 	expect(3, "one")
 	via = second
 	says("Nothing would change", false, "up", "--dry-run")
-	says("in use by shop/web", true, "secret", "rm", "api_token")
+	says("in use by shop/web", true, "secret", "rm", "shop_token")
 
 	edit("update", "two")
 	says("shop/web (outdated)", false, "secret", "ls")

@@ -22,13 +22,16 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// vault is an app with a secret, on one node.
+// vault is an app with a secret on one node, and a service without it on the other.
 const vault = `name: vault
 services:
   web:
     x-holdfast: {go: {dir: %q, package: ./test/e2e/server}}
     secrets: [key]
     deploy: {replicas: 1, placement: {constraints: [node.hostname == n1]}}
+  edge.v1:
+    x-holdfast: {go: {dir: %[1]q, package: ./test/e2e/server}}
+    deploy: {replicas: 1, placement: {constraints: [node.labels.tier == edge]}}
 secrets: {key: {file: ./key}}
 `
 
@@ -41,7 +44,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	s.AttachHost("hfforged", netip.MustParseAddr("192.168.78.200"))
 	keeper, thief := s.Nodes[0], s.Nodes[1]
 	keeper.StartAgent()
-	thief.StartAgent(joinFlags(t, keeper, "--role", "worker")...)
+	thief.StartAgent(append(joinFlags(t, keeper, "--role", "worker"), "--label", "tier=edge")...)
 	const secret = "only for the vault"
 	a := app{keeper, t.TempDir()}
 	if err := os.WriteFile(filepath.Join(a.dir, "key"), []byte(secret), 0o600); err != nil {
@@ -50,6 +53,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	a.write(fmt.Sprintf(vault, repository(t)))
 	a.run("up")
 	a.waitReady("web", 1)
+	a.waitReady("edge.v1", 1)
 
 	own, err := cluster.ReadCredentials(filepath.Join(thief.DataDir(), "cluster"))
 	if err != nil {
@@ -71,7 +75,12 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	}
 	for _, e := range entries {
 		if bytes.Contains(e.Value, []byte(secret)) || bytes.Contains(e.Value, []byte(base64.StdEncoding.EncodeToString([]byte(secret)))) {
-			t.Errorf("a node without a replica of the app reads its secret in %s", e.Key)
+			t.Errorf("a node without a replica of the service reads its secret in %s", e.Key)
+		}
+		if forged := bytes.Replace(e.Value, []byte(`"tier":"edge"`), []byte(`"tier":"core"`), 1); !bytes.Equal(forged, e.Value) {
+			if _, err := kv.Commit(t.Context(), nil, []store.Op{{Key: e.Key, Value: forged}}); err == nil {
+				t.Errorf("a worker changes its labels in %s", e.Key)
+			}
 		}
 		if strings.Contains(e.Key, v.Leader) {
 			if _, err := kv.Commit(t.Context(), nil, []store.Op{{Key: e.Key, Value: e.Value}}); err == nil {
@@ -93,6 +102,11 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 
 	if err := tryCertificate(t, addr, forged(t, own.Identity().Cluster, v.Leader)); err == nil {
 		t.Error("a certificate of another authority is taken")
+	}
+	thief.StopAgent()
+	thief.StartAgent("--label", "tier=core")
+	if r := thief.Try(thief.Dir, "doctor"); !strings.Contains(r.Out, "holdfast node label n2 tier=core") {
+		t.Errorf("after a change of --label, doctor prints\n%s%s", r.Out, r.Err)
 	}
 	thief.StopAgent()
 	keeper.Holdfast(keeper.Dir, "node", "rm", "--force", thief.Name)

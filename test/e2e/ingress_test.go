@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -11,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/node/datadir"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -66,6 +69,25 @@ func awaitResponse(from *netlab.Node, host, port, path, want string) {
 	})
 }
 
+// awaitAllReplicas waits until a container on from reaches the replicas of web on all three nodes.
+func awaitAllReplicas(a app, from *netlab.Node) {
+	a.T.Helper()
+	a.Eventually(time.Minute, "a container of "+from.Name+" reaches all others", func() error {
+		ready := a.ready("web")
+		id, _ := datadir.NodeID(from.DataDir()) // "" is no replica's node
+		i := slices.IndexFunc(ready, func(r api.ReplicaView) bool { return r.Node == id })
+		if len(ready) != 3 || i < 0 {
+			return fmt.Errorf("%d are ready", len(ready))
+		}
+		for _, r := range ready {
+			if _, err := a.in(ready[i].ID, "get", fmt.Sprintf("http://%s:8080/", r.Addresses["default"])); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
 // Floating IPs and health checks follow a drain and a dead agent, and keep working on the last node, which has no quorum.
 func TestIngress(t *testing.T) {
 	t.Parallel()
@@ -116,6 +138,26 @@ func TestIngress(t *testing.T) {
 		holderOf(floatingIP, nodes...)
 		serves()
 	}
+	serves()
+
+	// The holder repairs its kernel's network, and a node whose containers are cut off says so.
+	damaged := holderOf(floatingIP, nodes...)
+	for _, harm := range []func(){damaged.FlapLink, damaged.FlushRoutes, damaged.FlushAddresses, damaged.ResetSysctls} {
+		harm()
+		began := time.Now()
+		awaitAllReplicas(a, damaged)
+		t.Logf("traffic between nodes resumed after %.1f s", time.Since(began).Seconds())
+		awaitResponse(client, floatingIP, "80", "/", "200 OK")
+	}
+	s.BreakContainerNetwork(damaged)
+	a.Eventually(time.Minute, "the node blames itself", func() error {
+		if log, _ := os.ReadFile(filepath.Join(damaged.Dir, "agent.log")); !strings.Contains(string(log), "ownFault=true") {
+			return errors.New("its log does not say so")
+		}
+		return nil
+	})
+	s.Heal()
+	awaitAllReplicas(a, damaged)
 	serves()
 
 	first, drain := holderOf(floatingIP, nodes...), make(chan netlab.Result, 1)

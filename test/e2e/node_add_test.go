@@ -136,7 +136,13 @@ func TestNodeAdd(t *testing.T) {
 		t.Fatalf("a reverted installation left this on n3:\n%s", left)
 	}
 
-	l.run("node add root@n1 ada@n2 third=root@n3 -- --label zone=a", 0, "already node n1", "joining as n2", "joining as third")
+	unblock = block(n3, "tcp dport 7446")
+	out := l.run("node add root@n1 ada@n2 third=root@n3 -- --label zone=a", 0, "already node n1", "joining as n2", "joining as third",
+		"the session store's port is taken or blocked", "ada@n2: cannot connect to third", n3.Address().String()+":7446")
+	if strings.Contains(out, "cannot connect to n") {
+		t.Errorf("an open port was reported:\n%s", out)
+	}
+	unblock()
 	agents := n1.Output("pgrep", "-f", "^/usr/local/bin/holdfast agent") + n2.Output("pgrep", "-f", "^/usr/local/bin/holdfast agent")
 	if out := l.run("node add root@n1 ada@n2 root@n3", 0, "already node n2", "already node third"); strings.Count(out, " member") != 3 || strings.Contains(out, "uploading") {
 		t.Errorf("a repeated node add printed:\n%s", out)

@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"net"
@@ -174,12 +175,43 @@ func loseSessionsNode(t *testing.T, service, path string) {
 		v.buys("tea")
 		visitors = append(visitors, v)
 	}
+	if service == "web" {
+		jumpClock(on, lost, visitors[0])
+	}
 	begin := time.Now()
 	lost.PowerOff()
 	visitors[0].buys("tea")
 	t.Logf("the leader's power is cut → the next write is acknowledged: %s", time.Since(begin).Round(10*time.Millisecond))
 	for _, v := range visitors {
 		v.buys("tea")
+	}
+}
+
+// jumpClock sets n's clock wrong in both directions. The visitor keeps its session, and replicas
+// keep running.
+func jumpClock(a app, n *netlab.Node, v *visitor) {
+	a.T.Helper()
+	ids := func() (all []string) {
+		for _, r := range a.waitReady("web", 3) {
+			all = append(all, r.ID)
+		}
+		return slices.Sorted(slices.Values(all))
+	}
+	before, client := ids(), api.Dial(n.Socket())
+	defer client.Close()
+	for _, offset := range []time.Duration{20 * time.Hour, -20 * time.Hour} {
+		n.SetClock(offset)
+		n.Eventually(time.Minute, "the node reports its clock", func() error {
+			if info, err := client.Info(a.T.Context()); !strings.Contains(fmt.Sprint(info), fmt.Sprint("clock is off by ", offset)) {
+				return errors.Join(errors.New("it has no such problem"), err)
+			}
+			return nil
+		})
+		v.buys("tea")
+	}
+	n.SetClock(0)
+	if after := ids(); !slices.Equal(before, after) {
+		a.T.Errorf("the replicas were %v, and are %v", before, after)
 	}
 }
 

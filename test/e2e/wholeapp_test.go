@@ -177,9 +177,12 @@ func (o *orders) verify(c *customers) {
 // -freejobs exposes the workers to that.
 func TestAWholeAppSurvivesPowerCuts(t *testing.T) {
 	o := deployOrders(t)
-	if r := o.Try(o.dir, "safety"); !strings.Contains(r.Err, "No single point of failure") {
-		t.Errorf("safety: %s", r.Err)
-	}
+	o.Eventually(time.Minute, "the app is safe, once its images are copied", func() error {
+		if r := o.Try(o.dir, "safety"); !strings.Contains(r.Err, "No single point of failure") {
+			return fmt.Errorf("safety: %s", r.Err)
+		}
+		return nil
+	})
 	c, first := o.startCustomers(200*time.Millisecond), slices.Index(o.nodes, holderOf(floatingIP, o.nodes...))
 	for cut := range *powerCuts {
 		victim := o.nodes[(first+cut)%len(o.nodes)]
