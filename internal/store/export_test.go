@@ -6,4 +6,4 @@ import (
 )
 
 // Tables returns the names of all tables.
-func Tables() []string { return slices.Sorted(maps.Keys(decoders)) }
+func Tables() []string { return slices.Sorted(maps.Keys(tables)) }

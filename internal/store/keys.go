@@ -161,78 +161,8 @@ func keyOf(record any) (kind, key string) {
 
 // revisionOf returns the revision of a key's last change in snap, or 0 if the key does not exist.
 func revisionOf(snap *Snapshot, kind, key string) int64 {
-	return snap.table(kind).revisionOf(key)
-}
-
-type revisioned interface{ revisionOf(key string) int64 }
-
-func (s *Snapshot) table(kind string) revisioned {
-	var table any
-	switch kind {
-	case appKind:
-		table = s.Apps
-	case serviceKind:
-		table = s.Services
-	case releaseKind:
-		table = s.Releases
-	case replicaKind:
-		table = s.Replicas
-	case statusKind:
-		table = s.Statuses
-	case drainKind:
-		table = s.Drains
-	case occupancyKind:
-		table = s.Occupancies
-	case allocationKind:
-		table = s.Allocations
-	case moveKind:
-		table = s.Moves
-	case nodeKind:
-		table = s.Nodes
-	case nodeStatusKind:
-		table = s.NodeStatuses
-	case livenessKind:
-		table = s.LivenessReports
-	case fileKind:
-		table = s.Files
-	case eventKind:
-		table = s.Events
-	case sealedKind:
-		table = s.Sealed
-	case tokenKind:
-		table = s.Tokens
-	case principalKind:
-		table = s.Principals
-	case ingressKind:
-		table = s.ingress
-	case rotationKind:
-		table = s.rotations
-	case auditKind:
-		table = s.Audit
-	case keyspaceKind:
-		table = s.Keyspaces
-	case incarnationsKind:
-		table = s.Incarnations
-	case ownerKind:
-		table = s.Owners
-	case bindingKind:
-		table = s.VolumeBindings
-	case backupKind:
-		table = s.Backups
-	case databaseKind:
-		table = s.Databases
-	case healthKind:
-		table = s.Health
-	case secretKind:
-		table = s.Secrets
-	case webhookKind:
-		table = s.Webhooks
-	case leaderKind:
-		table = s.leaders
-	case markKind:
-		table = s.marks
-	}
-	return table.(revisioned)
+	c, _ := tables[kind].cells(snap).Get(key)
+	return c.revision
 }
 
 // TableOf returns the name of the table that an engine's key belongs to: "replicas", "drains", … or "" for none.

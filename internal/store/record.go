@@ -4,9 +4,6 @@ import (
 	"strings"
 )
 
-// decoders are empty tables, used only for their types.
-var decoders = newState().kinds
-
 // Record decodes a write from a less trusted process. It returns the record that op puts, or nil
 // for a deletion. It reports false if the key is in no table, or the value does not decode or
 // belongs under another key. It also reports false for a lease on anything but a leader record,
@@ -14,7 +11,7 @@ var decoders = newState().kinds
 func (op Op) Record() (record any, ok bool) {
 	table := TableOf(op.Key)
 	key, inTable := strings.CutPrefix(op.Key, root+table+"/")
-	k, known := decoders[table]
+	k, known := tables[table]
 	if !known || !inTable || op.Lease != 0 && table != leaderKind {
 		return nil, false
 	}

@@ -4,9 +4,6 @@ import (
 	"iter"
 	"slices"
 	"strconv"
-	"strings"
-
-	"github.com/tidwall/btree"
 
 	"github.com/holdfast/holdfast"
 )
@@ -85,7 +82,7 @@ func NewSnapshot(revision int64, records ...any) *Snapshot {
 		if kind == fileKind {
 			key += strconv.Itoa(i)
 		}
-		st.kinds[kind].set(key, record, revision)
+		st.edit(kind).Set(key, cell{record, revision})
 	}
 	st.revision = revision
 	return st.snapshot()
@@ -98,40 +95,6 @@ func (s *Snapshot) NodeStatus(node string) *holdfast.NodeStatus {
 		return st
 	}
 	return &holdfast.NodeStatus{Node: node}
-}
-
-// cell is a value and the revision of its last change. It is not generic, because every importer of
-// store would then compile one B-tree per table.
-type cell struct {
-	value    any // the *T of its table
-	revision int64
-}
-
-// frozen is the Table of a snapshot.
-type frozen[T any] struct {
-	cells *btree.Map[string, cell]
-}
-
-func (t frozen[T]) Get(key string) (*T, bool) {
-	c, ok := t.cells.Get(key)
-	v, _ := c.value.(*T)
-	return v, ok
-}
-
-func (t frozen[T]) Len() int { return t.cells.Len() }
-
-func (t frozen[T]) All(prefix string) iter.Seq2[string, *T] {
-	return func(yield func(string, *T) bool) {
-		t.cells.Ascend(prefix, func(key string, c cell) bool {
-			return strings.HasPrefix(key, prefix) && yield(key, c.value.(*T))
-		})
-	}
-}
-
-// revisionOf returns the revision of key's last change; 0 when it does not exist.
-func (t frozen[T]) revisionOf(key string) int64 {
-	c, _ := t.cells.Get(key)
-	return c.revision
 }
 
 // NeedsEncryption reports whether any app has an encrypted network.

@@ -37,40 +37,8 @@ func (s *Snapshot) thaw() *state {
 	defer tries.Unlock()
 	st := newState()
 	st.revision = s.Revision
-	thaw(st.apps, s.Apps)
-	thaw(st.services, s.Services)
-	thaw(st.releases, s.Releases)
-	thaw(st.replicas, s.Replicas)
-	thaw(st.statuses, s.Statuses)
-	thaw(st.drains, s.Drains)
-	thaw(st.occupancies, s.Occupancies)
-	thaw(st.nodes, s.Nodes)
-	thaw(st.nodeStatuses, s.NodeStatuses)
-	thaw(st.liveness, s.LivenessReports)
-	thaw(st.files, s.Files)
-	thaw(st.events, s.Events)
-	thaw(st.sealed, s.Sealed)
-	thaw(st.tokens, s.Tokens)
-	thaw(st.principals, s.Principals)
-	thaw(st.audit, s.Audit)
-	thaw(st.keyspaces, s.Keyspaces)
-	thaw(st.incarnations, s.Incarnations)
-	thaw(st.owners, s.Owners)
-	thaw(st.bindings, s.VolumeBindings)
-	thaw(st.backups, s.Backups)
-	thaw(st.allocations, s.Allocations)
-	thaw(st.moves, s.Moves)
-	thaw(st.databases, s.Databases)
-	thaw(st.health, s.Health)
-	thaw(st.secrets, s.Secrets)
-	thaw(st.webhooks, s.Webhooks)
-	thaw(st.leaders, s.leaders)
-	thaw(st.ingress, s.ingress)
-	thaw(st.rotations, s.rotations)
-	thaw(st.marks, s.marks)
+	for kind, t := range tables {
+		st.cells[kind] = t.cells(s).Copy()
+	}
 	return st
-}
-
-func thaw[T any](l *live[T], t Table[T]) {
-	l.cells = t.(frozen[T]).cells.Copy()
 }
