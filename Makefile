@@ -68,12 +68,10 @@ test: ## run the fast tests: no root, no system packages
 	$(GO) test -short -shuffle=on -vet=off -p $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab)')
 	$(GO) test -C examples -short -shuffle=on -vet=off ./...
 
-# Compiling starves the servers that tests run, so it comes first.
-test-e2e: setup-test build ## run the tests that need root or real servers, and the concurrent ones with the race detector
+test-e2e: setup-test build ## run the tests that need root or real servers, and the concurrent ones with the race detector; ALL=1 adds their variants
 	@test "$$(id -u)" = 0 || { echo 'make test-e2e needs root; make test does not'; exit 1; }
 	./scripts/sweep
-	CGO_ENABLED=1 $(GO) build -race ./...
-	CGO_ENABLED=1 ./scripts/test-e2e
+	./scripts/test-e2e
 
 check: build lint ## lint, and check dead code and the version stamp
 	@./scripts/deadcode

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/bench"
+	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -23,7 +24,7 @@ func benchNode(t *testing.T) *netlab.Node {
 	t.Helper()
 	longVMTest(t)
 	n := withVMs(t, started(t))
-	n.Holdfast("", "image", "import", hubImages(t))
+	n.Holdfast("", "image", "import", hubImages(t, hub.SaveServers))
 	return n
 }
 

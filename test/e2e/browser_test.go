@@ -138,6 +138,7 @@ func (b *browser) plays(on *netlab.Node, from string) seen {
 // A browser plays through one of three nodes. The room's server is killed, and then its node loses
 // power. The page keeps its WebSocket and its score.
 func TestTheArenaInABrowser(t *testing.T) {
+	variantOf(t, TestTheArenaPlaysOn)
 	s := three(t)
 	a := deploy(t, s.Nodes[0], arena(t, 4))
 	a.waitReady("arena", 4)

@@ -2,7 +2,7 @@ package e2e
 
 import (
 	"bytes"
-	"encoding/json"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,13 +14,17 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// clusterOf asks a node for its cluster.
-func clusterOf(n *netlab.Node) (v api.ClusterView, err error) {
-	r := n.Try(n.Dir, "cluster", "status", "--json")
-	if r.Code != 0 {
-		return v, fmt.Errorf("exit %d: %s", r.Code, r.Err)
+// clusterOf asks a node for its cluster, and fails without quorum. It is polled, so it uses the API instead of the CLI.
+func clusterOf(n *netlab.Node) (api.ClusterView, error) {
+	ctx, cancel := context.WithTimeout(n.T.Context(), 30*time.Second)
+	defer cancel()
+	client := api.Dial(n.Socket())
+	defer client.Close()
+	v, err := client.Cluster(ctx)
+	if err == nil && v.Stale != nil {
+		err = fmt.Errorf("%s has no quorum", n.Name)
 	}
-	return v, json.Unmarshal([]byte(r.Out), &v)
+	return v, err
 }
 
 // joinFlags makes a token on a node and returns the flags that it prints.
@@ -140,6 +144,7 @@ func TestRemovedNodeRejoins(t *testing.T) {
 // A node is removed while its agent is down and its containers still run. The next agent learns of
 // the removal, stops the containers and helper processes, and exits.
 func TestNodeRemovedWhileAgentIsDown(t *testing.T) {
+	variantOf(t, TestRemovedNodeRejoins)
 	t.Parallel()
 	s := three(t)
 	a := deploy(t, s.Nodes[0], serverApp(t, 3, `VERSION=one`, ""))

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -103,7 +104,7 @@ func TestDatabaseApps(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := three(t)
 			b := &bank{app: app{s.Nodes[0], filepath.Join(repository(t), "test/e2e/testdata", name)}, segment: s}
-			b.run("image", "import", hubImages(t))
+			b.run("image", "import", hubImages(t, hub.SaveServers))
 			b.run("up")
 			jar, _ := cookiejar.New(nil)
 			write := site.login(webUser{b.Node, jar})

@@ -27,6 +27,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 	"github.com/holdfast/holdfast/test/testenv"
 )
@@ -241,7 +242,7 @@ func TestDatabaseRestoreOfClusterAndVolumeFromS3(t *testing.T) {
 		t.Fatal(err)
 	}
 	old.StartAgent("--backup-to", bucket, "--backup-credentials", secret, "--backup-recipient", key.Recipient().String())
-	old.Holdfast(old.Dir, "image", "import", hubImages(t))
+	old.Holdfast(old.Dir, "image", "import", hubImages(t, hub.SaveServers))
 	deploy(t, old, `name: notes
 services:
   writer: {image: "redis:8", command: [sh, -c, echo kept >/data/note; exec sleep inf], init: true, volumes: ["data:/data"]}

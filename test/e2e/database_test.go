@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -45,7 +46,7 @@ func newBank(t *testing.T, s *netlab.Segment, e engine) *bank {
 	b := &bank{app: app{s.Nodes[0], t.TempDir()}, engine: e, segment: s, mounts: "./init.sql:/docker-entrypoint-initdb.d/init.sql"}
 	b.Own(b.dir) // the init script is on this node only
 	if e.save == nil {
-		b.run("image", "import", hubImages(t))
+		b.run("image", "import", hubImages(t, hub.SaveServers))
 	} else {
 		saved, err := e.save(t.Context(), imageCache(t), t.TempDir(), *serverDir)
 		if err != nil {
@@ -117,7 +118,7 @@ func (b *bank) protected(n *netlab.Node, standbys int) (primary *netlab.Node, ot
 		}
 		s := b.at(n).service("db")
 		if db = s.Database; db == nil || !db.Open || db.Risk != "" || db.Successor != "" || len(db.Voters) != standbys || len(db.Sync) != standbys || s.Ready != standbys+1 {
-			return errors.New(n.Try(n.Dir, "db", "status", "--app", s.App).Out)
+			return n.Explain("db", "status", "--app", s.App)
 		}
 		return nil
 	})

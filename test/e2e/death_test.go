@@ -263,6 +263,7 @@ func TestNeverTwoOwnersOfASlot(t *testing.T) {
 // heals, its containers resolve only the new addresses, and the service's virtual IP routes to them
 // (moby/moby#53141). The convergence time is logged.
 func TestDNSConvergesAfterALongCut(t *testing.T) {
+	variantOf(t, TestNeverTwoOwnersOfASlot)
 	t.Parallel()
 	s := three(t)
 	cut, _, rest := choose(s, expectMembers(t, s.Nodes[0], 3), false)
@@ -347,6 +348,7 @@ func TestAgentMayStopLongerThanItsLease(t *testing.T) {
 // The agent of a fenced replica's node crashes, and stays away for longer than the default lease. With a longer lease the replica runs
 // all the time. TestSafetyPredictsEachFault has the replicas that need no lease.
 func TestAgentMayCrashWithLongLease(t *testing.T) {
+	variantOf(t, TestAgentMayStopLongerThanItsLease)
 	t.Parallel()
 	const lease = 30 * time.Second
 	s := netlab.Cluster(t, 3)

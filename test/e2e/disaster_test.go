@@ -168,6 +168,7 @@ func runAgentToItsEnd(n *netlab.Node) string {
 // A partitioned member is not recovered while a worker reaches the quorum. When it is recovered in a complete partition, and that
 // heals, the other members stop without merging their state, and the worker follows the recovered member.
 func TestRecoveryOfAPartitionedMember(t *testing.T) {
+	variantOf(t, TestQuorumIsLostAndRecovered)
 	t.Parallel()
 	s := netlab.Cluster(t, 4)
 	s.StartAgents()

@@ -82,6 +82,7 @@ func TestFullDiskRejectsWritesWithoutDataLoss(t *testing.T) {
 
 // A replica that dies while the state cannot be written is replaced once it can. The agent can restart meanwhile.
 func TestReplicaThatDiesOnAFullDiskIsReplacedLater(t *testing.T) {
+	variantOf(t, TestFullDiskRejectsWritesWithoutDataLoss)
 	t.Parallel()
 	n := netlab.New(t, "small")
 	n.LimitDisk("256m")

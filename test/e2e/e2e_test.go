@@ -5,6 +5,7 @@ package e2e
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -21,6 +22,16 @@ import (
 )
 
 func TestMain(m *testing.M) { netlab.Main(m) }
+
+var skipVariants = flag.Bool("skipvariants", false, "run one test of each capability, as CI does")
+
+// variantOf marks t as a further case of the capability that another test covers. CI runs only that test, and the nightly workflow both.
+func variantOf(t *testing.T, _ func(*testing.T)) {
+	t.Helper()
+	if *skipVariants {
+		t.Skip("a variant of another test: make test-e2e ALL=1")
+	}
+}
 
 // repository is the root of the module.
 func repository(t netlab.TB) string {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/image/build"
+	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 	"github.com/holdfast/holdfast/test/npmtest"
 )
@@ -47,10 +48,13 @@ func TestImagesOfTheExamplesAreBuilt(t *testing.T) {
 	}
 	t.Run("of Docker Hub", func(t *testing.T) {
 		t.Parallel()
-		hubImages(t)
+		hubImages(t, hub.Save)
 	})
 	for _, file := range files {
 		name := filepath.Base(filepath.Dir(file))
+		if name == "minetest" && !*games { // no other test runs it
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			opt := compose.Options{Files: []string{file}, Env: env}

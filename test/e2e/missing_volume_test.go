@@ -53,6 +53,7 @@ func TestServiceWaitsForMissingVolume(t *testing.T) {
 
 // The same for an inherited anonymous volume, the volume of a global service, and a directory that a volume binds.
 func TestServiceWaitsForOtherMissingVolumeKinds(t *testing.T) {
+	variantOf(t, TestServiceWaitsForMissingVolume)
 	t.Parallel()
 	n := netlab.New(t, "one")
 	n.StartAgent()

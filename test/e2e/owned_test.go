@@ -221,6 +221,7 @@ func TestNeverTwoOwnersOfASession(t *testing.T) {
 // 5,000 sessions scale a service up. It is then scaled in under load: no session is lost and no
 // request fails.
 func TestScaleInLosesNoSession(t *testing.T) {
+	variantOf(t, TestOwnedSessionsMoveToOtherReplicas)
 	aiming := func(at int) string {
 		return counting(t, 2, fmt.Sprintf("      scale: {min: 2, max: 10, target: {sessions: %d}, window: 2s, burst: 500ms, down: 1s}", at))
 	}

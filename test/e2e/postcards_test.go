@@ -23,10 +23,10 @@ import (
 
 var firstStarts = flag.Int("starts", 2, "how often TestAnOrdinaryAppWorksTheFirstTime starts its apps from nothing; `make starts` does 20 times")
 
-// hubImages builds the images of package hub in the CLI's cache.
-func hubImages(t *testing.T) string {
+// hubImages builds images of package hub in the CLI's cache, and returns a file to import.
+func hubImages(t *testing.T, save func(ctx context.Context, cache, dir string) (string, error)) string {
 	t.Helper()
-	saved, err := hub.Save(t.Context(), imageCache(t), t.TempDir())
+	saved, err := save(t.Context(), imageCache(t), t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func ordinary(t *testing.T) postcards {
 	if err := os.CopyFS(a.dir, os.DirFS(filepath.Join(repository(t), "examples/postcards"))); err != nil {
 		t.Fatal(err)
 	}
-	a.run("image", "import", hubImages(t))
+	a.run("image", "import", hubImages(t, hub.Save))
 	return a
 }
 
@@ -80,6 +80,7 @@ volumes: {posts: {}}
 `
 
 func TestAnOrdinaryAppWorksTheFirstTime(t *testing.T) {
+	variantOf(t, TestTypicalAppLifecycle)
 	t.Parallel()
 	a := ordinary(t)
 	other := app{a.Node, t.TempDir()}

@@ -119,6 +119,7 @@ func (l *ledger) check(after string) {
 }
 
 func TestPostgreSQLKeepsAcknowledgedWrites(t *testing.T) {
+	variantOf(t, TestPowerCutKeepsAcknowledgedWrites)
 	l := newLedger(deployPlainArcade(t, started(t)))
 	stranger := l.arcade
 	stranger.password = "secret"

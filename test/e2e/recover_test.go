@@ -202,6 +202,7 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 // A removed node's volumes stay listed although no app declares them. One is removed and one is
 // imported. When the node rejoins, its original of the imported volume becomes a snapshot.
 func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
+	variantOf(t, TestVolumeRecoversFromBackup)
 	t.Parallel()
 	s := three(t)
 	a, lost := app{s.Nodes[0], t.TempDir()}, s.Nodes[1]
@@ -235,6 +236,7 @@ func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 // A node of the backed-up cluster joins the restored cluster with a new token, and keeps its
 // volume.
 func TestAFormerNodeJoinsARestoredCluster(t *testing.T) {
+	variantOf(t, TestBackupIsRestoredAndNodesAreRenumbered)
 	t.Parallel()
 	s := netlab.Cluster(t, 2)
 	old, restored := app{s.Nodes[0], t.TempDir()}, s.Nodes[1]

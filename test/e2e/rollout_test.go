@@ -58,6 +58,7 @@ volumes: {data: {}}
 }
 
 func TestNoRequestFailsBetweenServices(t *testing.T) {
+	variantOf(t, TestNoRequestFailsBetweenNodes)
 	a := deploy(t, started(t), tiers(t, "one"))
 	for service, rate := range map[string]float64{"api": 200, "sole": 20} {
 		path := ":18090/to/" + service + ":8080/slow?ms=20"

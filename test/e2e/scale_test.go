@@ -67,6 +67,7 @@ func TestScaleFromNone(t *testing.T) {
 // A replica handles four requests at a time and each takes 100 ms, so 200 requests per second need
 // at least five replicas.
 func TestLoadStepScalesUp(t *testing.T) {
+	variantOf(t, TestAutoscaleOnEachSignal)
 	a := deploy(t, started(t), scaledApp(t, "{min: 1, max: 20, target: {in_flight: 4}, window: 2s, burst: 500ms, down: 3s}"))
 	const busy = "/busy?ms=100"
 	a.underLoad(4, busy, func() {

@@ -70,8 +70,7 @@ func (w *statusWatch) awaitAll() {
 	before := map[string]int{}
 	w.segment.Nodes[0].Eventually(3*time.Minute, "all clients are served again", func() (err error) {
 		if !w.isGreen(w.segment.T.Context()) {
-			n := w.segment.Nodes[0]
-			return fmt.Errorf("the status is not green: %s", n.Try(n.Dir, "alerts").Out)
+			return w.segment.Nodes[0].Explain("alerts")
 		}
 		w.mu.Lock()
 		defer w.mu.Unlock()

@@ -99,6 +99,7 @@ func TestMachineShutdown(t *testing.T) {
 
 // A gateway that is slow to exit must not use up the time for stopping the sandboxes, which ignore systemd's SIGTERM.
 func TestMachineShutdownWithAStuckGateway(t *testing.T) {
+	variantOf(t, TestMachineShutdown)
 	t.Parallel()
 	n := netlab.New(t, "one")
 	shutsDown(t, n)
@@ -115,6 +116,7 @@ func TestMachineShutdownWithAStuckGateway(t *testing.T) {
 
 // The last machine of a cluster to shut down can no longer record how its replicas exited.
 func TestLastMachineShutdown(t *testing.T) {
+	variantOf(t, TestMachineShutdown)
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	last := s.Nodes[0]

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -37,7 +38,7 @@ func deployOrders(t *testing.T) *orders {
 	s := three(t)
 	o := &orders{bank: &bank{app: app{s.Nodes[0], filepath.Join(repository(t), "test/e2e/testdata/orders")}, segment: s}, nodes: s.Nodes}
 	o.client = attachClient(t, s)
-	o.run("image", "import", hubImages(t))
+	o.run("image", "import", hubImages(t, hub.SaveServers))
 	o.run("ingress", "add-ip", floatingIP)
 	r := o.Try(o.dir, "up")
 	if t.Log(r.Out, r.Err); r.Code != 0 {

@@ -103,6 +103,11 @@ func Save(ctx context.Context, cache, dir string) (string, error) {
 	return save(ctx, cache, dir, servers(dir), python)
 }
 
+// SaveServers is like Save without the Python image.
+func SaveServers(ctx context.Context, cache, dir string) (string, error) {
+	return save(ctx, cache, dir, servers(dir))
+}
+
 // SavePostgres is like Save for the one image postgres:18, whose server is the installation at prefix, such as a conda
 // environment. It has the data directory and volume of the official image of that version.
 func SavePostgres(ctx context.Context, cache, dir, prefix string) (string, error) {

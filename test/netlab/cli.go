@@ -55,6 +55,19 @@ func (n *Node) Holdfast(dir string, args ...string) string {
 	return r.Out
 }
 
+// Explain returns an error whose text is the output of a CLI command. The command runs only when the text is needed, so a condition
+// that Eventually polls does not start a process each time.
+func (n *Node) Explain(args ...string) error {
+	return lazyError(func() string {
+		r := n.Try(n.Dir, args...)
+		return fmt.Sprintf("holdfast %s:\n%s%s", strings.Join(args, " "), r.Out, r.Err)
+	})
+}
+
+type lazyError func() string
+
+func (e lazyError) Error() string { return e() }
+
 var (
 	buildOnce sync.Once
 	built     string

@@ -332,11 +332,13 @@ func (n *Node) Client() *http.Client {
 
 func (n *Node) patience(d time.Duration) time.Duration { return d * time.Duration(max(1, n.Slow)) }
 
-// Eventually polls ask until it returns nil. On timeout it fails the test with the last error.
+// Eventually polls ask until it returns nil. On timeout it fails the test with the last error. An expensive ask, such as one that
+// runs the CLI, is polled less often, so that it leaves the processor to the nodes.
 func (n *Node) Eventually(within time.Duration, what string, ask func() error) {
 	n.T.Helper()
 	deadline := time.Now().Add(n.patience(within))
 	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
+		began := time.Now()
 		err := ask()
 		if err == nil {
 			return
@@ -344,7 +346,7 @@ func (n *Node) Eventually(within time.Duration, what string, ask func() error) {
 		if time.Now().After(deadline) {
 			n.T.Fatalf("not within %s: %s: %v", within, what, err)
 		}
-		time.Sleep(pause)
+		time.Sleep(min(max(pause, 4*time.Since(began)), 4*pause))
 	}
 }
 
