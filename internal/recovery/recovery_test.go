@@ -103,6 +103,26 @@ func TestRestoringACopyTwiceRepeatsNoEpoch(t *testing.T) {
 	}
 }
 
+// The original cluster and each restored one deploy once a minute.
+func TestRestoringACopyRepeatsNoReleaseNumber(t *testing.T) {
+	m := Manifest{Kind: backupKind, Taken: time.Now()}
+	before := store.NewSnapshot(1, append(fourNodes(), &holdfast.Service{App: "shop", Name: "web", Release: 7, Last: 7})...)
+	used := 7
+	for day := range 2 {
+		used += 24 * 60
+		after, err := before.Try(m.Taken.Add(time.Duration(day+1)*24*time.Hour), func(tx *store.Tx) error {
+			m.rewrite(before, tx, cluster.Identity{ID: "a"}, "a")
+			return nil
+		})
+		check(t, err)
+		web, _ := after.Services.Get("shop/web")
+		if web.Last < used || web.Release != 7 {
+			t.Fatalf("release %d runs, and the next is %d, although %d was used", web.Release, web.Last+1, used)
+		}
+		used = web.Last
+	}
+}
+
 // A new member is a session host before it has copied the sessions.
 func TestRecoveryWarnsOfSessionsThatTheSurvivorLacks(t *testing.T) {
 	m := Manifest{Kind: recoveryKind}

@@ -18,6 +18,16 @@ func epochAfter(epoch uint64, now time.Time) uint64 {
 	return max(epoch+1<<20, uint64(max(now.UnixMilli(), 0)))
 }
 
+// skippedReleases returns how many release numbers each service leaves to the deployments that the copy lacks. It grows by one a minute, so
+// that a second restore of the copy also skips those after the first.
+func (m *Manifest) skippedReleases(now time.Time) int {
+	const least = 100
+	if m.Taken.IsZero() {
+		return least
+	}
+	return least + int(max(now.Sub(m.Taken), 0)/time.Minute)
+}
+
 const nodePrefix = "node/" // key prefix of node principals
 
 // removedNodes returns the IDs of the nodes that leave the cluster: the other members in a recovery, all other nodes in a restore.
@@ -112,6 +122,11 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	})
 	for _, db := range snap.Databases.All("") {
 		tx.Put(new(failover.Reset(*db, epochAfter(db.Epoch, tx.Now()), tx.Now())))
+	}
+	for _, svc := range snap.Services.All("") {
+		next := *svc
+		next.Last += m.skippedReleases(tx.Now())
+		tx.Put(&next)
 	}
 	for _, w := range snap.LivenessReports.All("") {
 		tx.Delete(w)
