@@ -164,7 +164,7 @@ func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (al
 		if want == nil {
 			continue
 		}
-		limits := host.Limits(snap, want)
+		limits := host.Limits(snap, s.App, want)
 		for _, l := range []struct {
 			key         string
 			used, limit int64

@@ -199,7 +199,7 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 	for key, s := range snap.Keyspaces.All("") {
 		wanted[s.ID] = true
 		want := cmp.Or(snap.SessionsOf(key), &holdfast.Sessions{})
-		limits := Limits(snap, want)
+		limits := Limits(snap, s.App, want)
 		h.mu.Lock()
 		open := h.spaces[s.ID]
 		h.mu.Unlock()
@@ -236,16 +236,22 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 	return errors.Join(errs...)
 }
 
-// Limits returns the limits of a keyspace. Without max_bytes it may use a quarter of the memory of
+// Limits returns the limits of one of app's keyspaces. Those without max_bytes have equal shares of a quarter of the memory of
 // the smallest node that stores sessions, so that one app cannot get the process killed.
-func Limits(snap *store.Snapshot, want *holdfast.Sessions) keyspace.Limits {
+func Limits(snap *store.Snapshot, app string, want *holdfast.Sessions) keyspace.Limits {
 	var least int64
 	for _, id := range snap.SessionHosts() {
 		if n, ok := snap.Nodes.Get(id); ok && n.MemBytes > 0 && (least == 0 || n.MemBytes < least) {
 			least = n.MemBytes
 		}
 	}
-	return keyspace.Limits{Keys: want.MaxKeys, Bytes: cmp.Or(want.MaxBytes, least/4), Key: int(want.MaxKey), Value: int(want.MaxValue)}
+	var shares int64
+	for key := range snap.Keyspaces.All(app + "/") {
+		if s := snap.SessionsOf(key); s == nil || s.InStore() && s.MaxBytes == 0 {
+			shares++
+		}
+	}
+	return keyspace.Limits{Keys: want.MaxKeys, Bytes: cmp.Or(want.MaxBytes, least/4/max(shares, 1)), Key: int(want.MaxKey), Value: int(want.MaxValue)}
 }
 
 // passwords yields the passwords of all keyspaces in the session store.

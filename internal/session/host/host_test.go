@@ -687,3 +687,19 @@ func TestLacksLevel(t *testing.T) {
 		}
 	}
 }
+
+func TestAnAppsKeyspacesShareTheDefaultLimit(t *testing.T) {
+	records := []any{&holdfast.Node{ID: "n1", MemBytes: 4000}, &holdfast.Keyspace{App: "shop2", Service: "web"}}
+	for _, service := range []string{"a", "b", "c", "d"} {
+		records = append(records, &holdfast.Keyspace{App: "shop", Service: service})
+	}
+	snap := store.NewSnapshot(1, records...)
+	for _, c := range []struct {
+		app           string
+		stated, limit int64
+	}{{"shop", 0, 250}, {"shop", 900, 900}, {"shop2", 0, 1000}} {
+		if got := Limits(snap, c.app, &holdfast.Sessions{MaxBytes: c.stated}).Bytes; got != c.limit {
+			t.Errorf("%+v: the limit is %d", c, got)
+		}
+	}
+}
