@@ -79,8 +79,10 @@ func (d *process) openAddressWatch(ctx context.Context) error {
 			next, err := d.cfg.advertised()
 			moved := err == nil && next.Addr() != addr && !next.Addr().IsLoopback()
 			switch {
-			case moved, link != was && link.Segment.IsValid():
+			case moved:
 				d.restart(&membership.Restart{Reason: fmt.Sprintf("the machine's network has changed; its address was %s and is %s", addr, next.Addr())})
+			case link != was && link.Segment.IsValid():
+				d.restart(&membership.Restart{Reason: fmt.Sprintf("the interface of %s has a new prefix, MAC address or MTU", addr)})
 			case !link.Segment.IsValid():
 				d.peer.Warnings.Store("address", api.Problem{
 					What:   fmt.Sprintf("other nodes cannot reach this one: the machine no longer has the address %s", addr),

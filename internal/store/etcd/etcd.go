@@ -125,7 +125,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 		unlock()
 		return nil, err
 	}
-	server, err := boot(ctx, config, fault)
+	server, err := boot(config, fault)
 	if err != nil {
 		unlock()
 		return nil, err
@@ -151,8 +151,9 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 }
 
 // boot creates the server on its own goroutine, so that a fatal error ends that goroutine instead
-// of the process.
-func boot(ctx context.Context, cfg config.ServerConfig, fault *fault) (*etcdserver.EtcdServer, error) {
+// of the process. It cannot be canceled: an abandoned server would keep the database locked, and the next
+// start in this process would wait forever.
+func boot(cfg config.ServerConfig, fault *fault) (*etcdserver.EtcdServer, error) {
 	type result struct {
 		server *etcdserver.EtcdServer
 		err    error
@@ -170,8 +171,6 @@ func boot(ctx context.Context, cfg config.ServerConfig, fault *fault) (*etcdserv
 		return r.server, r.err
 	case <-fault.happened:
 		return nil, fault.err()
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
 	}
 }
 

@@ -1,6 +1,7 @@
 package etcd_test
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"os"
@@ -48,5 +49,24 @@ func TestReopen(t *testing.T) {
 	info, err := os.Stat(dir)
 	if err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("directory has mode %v, error %v", info.Mode(), err)
+	}
+}
+
+// An agent restarts within its process, also while its member is still starting.
+func TestACanceledStartLeavesNoMemberRunning(t *testing.T) {
+	cfg := etcd.Config{Dir: t.TempDir()}
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range 3 {
+		e, err := etcd.Start(t.Context(), cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := e.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := etcd.Start(canceled, cfg); !errors.Is(err, context.Canceled) {
+			t.Fatalf("a canceled start returns %v", err)
+		}
 	}
 }
