@@ -24,14 +24,18 @@ type Fault struct {
 // Kind generates a random fault of one kind. Tests may define their own kinds.
 type Kind func(s *Segment, r *rand.Rand) Fault
 
-// Faults returns an endless, deterministic sequence of faults of the given kinds. Listing a kind
-// twice doubles its frequency. Run the faults one at a time, because repairing a network fault
-// heals the whole network.
+// Faults returns an endless, deterministic sequence of faults. It goes through all kinds in a random order, and then starts over, so
+// a run that is long enough misses none. Run the faults one at a time, because repairing a network fault heals the whole network.
 func (s *Segment) Faults(seed uint64, kinds ...Kind) iter.Seq2[int, Fault] {
 	return func(yield func(int, Fault) bool) {
 		r := rand.New(rand.NewPCG(seed, 0))
+		var order []int
 		for i := 1; ; i++ {
-			f := kinds[r.IntN(len(kinds))](s, r)
+			if len(order) == 0 {
+				order = r.Perm(len(kinds))
+			}
+			f := kinds[order[0]](s, r)
+			order = order[1:]
 			f.Hold += 200*time.Millisecond + time.Duration(r.Int64N(int64(5*time.Second)))
 			if !yield(i, f) {
 				return

@@ -2,6 +2,7 @@ package netlab
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 )
@@ -29,5 +30,21 @@ func TestFaultsAreDeterministic(t *testing.T) {
 	}
 	if len(first) != n {
 		t.Errorf("%d faults, want %d", len(first), n)
+	}
+}
+
+func TestFaultsMissNoKind(t *testing.T) {
+	var kinds []Kind
+	for i := range 20 {
+		kinds = append(kinds, func(*Segment, *rand.Rand) Fault { return Fault{Text: fmt.Sprint(i)} })
+	}
+	seen := map[string]bool{}
+	for i, f := range new(Segment).Faults(1, kinds...) {
+		if seen[f.Text] = true; i == len(kinds) {
+			break
+		}
+	}
+	if len(seen) != len(kinds) {
+		t.Errorf("%d faults have only %d kinds", len(kinds), len(seen))
 	}
 }
