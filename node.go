@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -99,6 +100,8 @@ type NodeStatus struct {
 
 	// Degraded is the node's last report on itself, as recorded by a member. A degraded node gets no new replicas.
 	Degraded Degradation `json:"degraded,omitzero"`
+	// Unreachable lists the IDs of the live nodes whose containers the node cannot reach, from the same report. See CannotReach.
+	Unreachable []string `json:"unreachable,omitempty"`
 	// Evicted makes the members ignore the heartbeats of a severely degraded node. It loses its lease and is declared dead, so its
 	// work fails over as after a power cut.
 	Evicted bool      `json:"evicted,omitempty"`
@@ -127,6 +130,11 @@ type Suspicion struct {
 
 // Dead reports whether the node has been declared dead.
 func (s *NodeStatus) Dead() bool { return s.Liveness == Dead }
+
+// CannotReach reports whether the node has found the path to other broken, and neither node has a fault that explains it.
+func (s *NodeStatus) CannotReach(other *NodeStatus) bool {
+	return slices.Contains(s.Unreachable, other.Node) && s.Node != other.Node && !s.Dead() && !other.Dead() && !s.Degraded.Severe && !other.Degraded.Severe
+}
 
 // IsDegraded reports whether the node has found a fault in itself.
 func (s *NodeStatus) IsDegraded() bool { return s.Degraded.Reason != "" }

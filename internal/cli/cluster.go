@@ -73,16 +73,8 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 			case a.json:
 				return a.printJSON(v)
 			}
-			members, alive := 0, 0
-			for _, n := range v.Nodes {
-				if n.Status.Role != holdfast.RoleWorker {
-					members++
-					if !n.Status.Dead() {
-						alive++
-					}
-				}
-			}
-			a.printf("cluster   %s\nnodes     %d\nmembers   %d, %d alive; %s\n", v.ID, len(v.Nodes), members, alive, survives(members, alive))
+			members, alive, connected := countMembers(v)
+			a.printf("cluster   %s\nnodes     %d\nmembers   %d, %d alive; %s\n", v.ID, len(v.Nodes), members, alive, survives(members, connected))
 			if len(v.Etcd) > 0 {
 				a.printf("etcd      %s\n", strings.Join(v.Etcd, ", "))
 			}
@@ -94,6 +86,9 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 			for _, n := range v.Nodes {
 				if n.Status.IsDegraded() {
 					a.printf("degraded  %s: %s\n", n.Name, n.Status.Degraded.Reason)
+				}
+				if problem := unreachableFrom(n, v); problem != "" {
+					a.printf("network   %s %s\n", n.Name, problem)
 				}
 				if n.Status.Dead() && !n.Status.Evicted {
 					a.printf("dead      %s\n", n.Name)
@@ -117,6 +112,25 @@ func survives(members, alive int) string {
 	default:
 		return "tolerates " + plural(spare, "member failure")
 	}
+}
+
+// countMembers counts all members, the live ones, and those of them that reach each other. v must come from a node with quorum.
+func countMembers(v api.ClusterView) (members, alive, connected int) {
+	var group []holdfast.NodeStatus
+	for _, n := range v.Nodes {
+		st := n.Status
+		if st.Role == holdfast.RoleWorker {
+			continue
+		}
+		if members++; st.Dead() {
+			continue
+		}
+		alive++
+		if !slices.ContainsFunc(group, func(o holdfast.NodeStatus) bool { return st.CannotReach(&o) || o.CannotReach(&st) }) {
+			group = append(group, st)
+		}
+	}
+	return members, alive, max(len(group), min(alive, members/2+1))
 }
 
 func labelText(labels map[string]string) string {

@@ -44,9 +44,23 @@ func (a *app) printNodes(v api.ClusterView) error {
 	}
 	t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION", "VM", "PROBLEM")
 	for _, n := range v.Nodes {
-		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version, string(n.VM), n.Status.Degraded.Reason)
+		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version, string(n.VM), cmp.Or(n.Status.Degraded.Reason, unreachableFrom(n, v)))
 	}
 	return t.omitEmpty("VM").omitEmpty("PROBLEM").write(a.Stdout)
+}
+
+// unreachableFrom names the working nodes that n cannot reach. It returns "" if there are none.
+func unreachableFrom(n api.NodeView, v api.ClusterView) string {
+	var names []string
+	for _, other := range v.Nodes {
+		if n.Status.CannotReach(&other.Status) {
+			names = append(names, other.Name)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "cannot reach containers on " + strings.Join(names, ", ")
 }
 
 func nodeState(n api.NodeView) string {

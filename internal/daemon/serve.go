@@ -76,7 +76,7 @@ func (d *process) serve(ctx context.Context) error {
 		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.peer.Warnings, &d.peer.Health) }, restored)
 	})
 	d.peer.Start(ctx, group, d.heartbeat.Holds)
-	d.peer.CheckSelf(ctx, group, d.paths.Problem)
+	d.peer.CheckSelf(ctx, group, d.paths)
 	if engine == nil {
 		group.Go(func() error {
 			return recovery.KeepOutline(ctx, d.cfg.membership(d.node.ID).ClusterDir(), d.state, d.node.ID, d.cfg.Log)

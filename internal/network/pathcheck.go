@@ -48,8 +48,9 @@ type PathCheck struct {
 	// Changed is called with each new verdict.
 	Changed func(Verdict)
 
-	verdict atomic.Pointer[Verdict]
-	heard   atomic.Pointer[map[string]time.Time] // when peers answered, by ID
+	unreachable atomic.Pointer[[]PathPeer]
+	verdict     atomic.Pointer[Verdict]
+	heard       atomic.Pointer[map[string]time.Time] // when peers answered, by ID
 }
 
 // Verdict is the result of the path check. Each field is one line that stays the same while its cause lasts, or "".
@@ -64,6 +65,17 @@ func (c *PathCheck) Problem() string {
 		return v.Problem
 	}
 	return ""
+}
+
+// Unreachable returns the IDs of the peers that have not answered for about 5 s, in the order of Peers. It returns none until
+// some peer has answered, because a whole cluster may filter pings. It does not block.
+func (c *PathCheck) Unreachable() (ids []string) {
+	if peers := c.unreachable.Load(); peers != nil {
+		for _, p := range *peers {
+			ids = append(ids, p.ID)
+		}
+	}
+	return ids
 }
 
 // Reaches reports whether a node other than the given one has just answered this node.
@@ -87,6 +99,7 @@ func (c *PathCheck) Run(ctx context.Context) error {
 	defer socket.close()
 	var state pathState
 	var last Verdict
+	var pingsPass bool
 	for round := 0; ; round++ {
 		peers := c.Peers()
 		probed := state.next(peers)
@@ -102,6 +115,9 @@ func (c *PathCheck) Run(ctx context.Context) error {
 		answered := socket.answered()
 		state.record(peers, probed, answered)
 		c.remember(peers, answered)
+		if pingsPass = pingsPass || len(answered) > 0; pingsPass {
+			c.unreachable.Store(new(state.unreachable(peers)))
+		}
 		if v := state.judge(peers, c.Unrepaired()); v != last {
 			last = v
 			c.verdict.Store(&v)
@@ -201,7 +217,11 @@ func (s *pathState) judge(peers []PathPeer, unrepaired error) Verdict {
 		line, _, _ := strings.Cut(unrepaired.Error(), "\n")
 		return Verdict{Warning: "cannot repair its network: " + line}
 	}
-	return Verdict{Warning: cannotReach(slices.DeleteFunc(slices.Clone(peers), func(p PathPeer) bool { return s.missed[p.ID] < missLimit }))}
+	return Verdict{Warning: cannotReach(s.unreachable(peers))}
+}
+
+func (s *pathState) unreachable(peers []PathPeer) []PathPeer {
+	return slices.DeleteFunc(slices.Clone(peers), func(p PathPeer) bool { return s.missed[p.ID] < missLimit })
 }
 
 func cannotReach(peers []PathPeer) string {

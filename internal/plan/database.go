@@ -160,6 +160,11 @@ func (w *serviceReconciler) observeMember(node string) failover.Member {
 		m.Down = "the node is dead"
 		return m
 	}
+	for _, other := range w.db.Members {
+		if w.nodeStatus(node).CannotReach(w.nodeStatus(other.Node)) {
+			m.Unreachable = append(m.Unreachable, other.Node)
+		}
+	}
 	if h := w.snap.BindingOn(w.db.Volume, node); h.Node == node && h.Missing {
 		m.Down = "volume " + h.Volume + " is missing"
 		return m

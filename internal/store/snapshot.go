@@ -115,6 +115,12 @@ func (s *Snapshot) Removed(node string) bool {
 	return ok && !a.Removed.IsZero()
 }
 
+// Partitioned reports whether either of two working nodes cannot reach the other.
+func (s *Snapshot) Partitioned(a, b string) bool {
+	x, y := s.NodeStatus(a), s.NodeStatus(b)
+	return x.CannotReach(y) || y.CannotReach(x)
+}
+
 // NodesRevision returns the revision of the last change to any node's Principal or NodeStatus.
 func (s *Snapshot) NodesRevision() (last int64) {
 	for key := range s.Principals.All("node/") {

@@ -47,7 +47,7 @@ func TestDatabaseSurvivesFaults(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {
-		n.AddDisk(*databaseDisk, "2g")
+		n.AddDisk(*databaseDisk, "4g") // each failover leaves a few log segments behind
 	}
 	startAll(t, s)
 	b := replicatedBank(t, s)
@@ -56,6 +56,7 @@ func TestDatabaseSurvivesFaults(t *testing.T) {
 	w.keepsASlowPrimary()
 	w.replacesADegradedPrimary("a hung disk", "does not complete writes", (*netlab.Node).HangDisk)
 	w.replacesADegradedPrimary("a broken container network", "cannot reach containers", s.BreakContainerNetwork)
+	w.reportsPartitionedStandbys()
 
 	t.Logf("seed %d", *databaseSeed)
 	for i, fault := range randomFaults(s, *databaseSeed, *databaseFaults,
@@ -104,6 +105,26 @@ func (w *tellers) replacesADegradedPrimary(what, reason string, fault func(*netl
 	w.segment.Heal()
 	w.protected(at.Node, 2)
 	w.mustAudit(at.Node)
+}
+
+// reportsPartitionedStandbys checks that no status promises a failover while the standbys, which both still stream, cannot reach each other.
+func (w *tellers) reportsPartitionedStandbys() {
+	primary, standbys := w.protected(w.Node, 2)
+	w.segment.Cut(standbys[0], standbys[1])
+	for command, want := range map[string]string{
+		"alerts": "NetworkPartition", "node ls": "cannot reach", "cluster status": "tolerates no member failure", "db status": "at risk", "safety": "repair the network between",
+	} {
+		primary.Eventually(time.Minute, "holdfast "+command+" shows the partition", func() error {
+			if r := primary.Try(w.dir, strings.Fields(command)...); !strings.Contains(r.Out+r.Err, want) {
+				return errors.New(r.Out + r.Err)
+			}
+			return nil
+		})
+	}
+	w.segment.Heal()
+	w.status.Load().awaitAll()
+	w.protected(primary, 2)
+	w.mustAudit(primary)
 }
 
 func (b *bank) primaryLosesPower(*netlab.Segment, *rand.Rand) netlab.Fault {

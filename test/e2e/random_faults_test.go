@@ -17,10 +17,10 @@ const longFault = greenOutage + 5*time.Second
 
 // machineFaults are the faults of all random fault runs. The nodes need disks of their own.
 var machineFaults = []netlab.Kind{
-	netlab.CutPower, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets,
+	netlab.CutPower, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.Lasting(longFault, netlab.CutOneWay), netlab.LosePackets,
 	netlab.AgentDies, netlab.AgentHangs, netlab.ProcessDies("gateway"), netlab.ProcessDies("supervisor"),
 	netlab.Lasting(longFault, netlab.ProcessHangs("gateway")), netlab.Lasting(longFault, netlab.ProcessHangs("supervisor")),
-	netlab.Lasting(longFault, netlab.ClockJumps), netlab.Lasting(longFault, netlab.ContainerNetworkBreaks), netlab.MTUChanges,
+	netlab.Lasting(longFault, netlab.ClockJumps), netlab.Lasting(longFault, netlab.ContainerNetworkBreaks), netlab.Lasting(longFault, netlab.MTUChanges),
 	netlab.LinkFlaps, netlab.RoutesFlushed, netlab.AddressesFlushed, netlab.NeighborsFlushed, netlab.SysctlsReset, netlab.FirewallFlushed,
 	netlab.DiskFull, netlab.DiskSlows, netlab.DiskHangs, netlab.Lasting(longFault, netlab.DiskHangs),
 	netlab.Lasting(longFault, netlab.DiskFails), netlab.Lasting(longFault, netlab.DiskTurnsReadOnly),

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -21,15 +22,38 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// degradationStream carries one holdfast.Degradation as JSON from a node to a member, which responds with a byte once the store has it. A node
+// degradationStream carries one condition as JSON from a node to a member, which responds with a byte once the store has it. A node
 // cannot rely on writing the store itself: its own copy may be on the disk that failed.
 const degradationStream = "degradation"
 
 const (
-	reportEvery   = 500 * time.Millisecond // how often a node compares its condition with its status
-	reportTimeout = 2 * time.Second
-	maxReason     = 200 // characters
+	reportEvery    = 500 * time.Millisecond // how often a node compares its condition with its status
+	reportTimeout  = 2 * time.Second
+	maxReason      = 200 // characters
+	maxUnreachable = 50  // nodes
 )
+
+// condition is a node's report on itself.
+type condition struct {
+	holdfast.Degradation
+	Unreachable []string `json:"unreachable,omitempty"`
+}
+
+// newCondition returns a condition in its bounded, canonical form.
+func newCondition(d holdfast.Degradation, unreachable []string) condition {
+	ids := slices.Compact(slices.Sorted(slices.Values(unreachable)))
+	return condition{plain(d), ids[:min(len(ids), maxUnreachable)]}
+}
+
+func (c condition) isIn(st *holdfast.NodeStatus) bool {
+	return st.Degraded == c.Degradation && slices.Equal(st.Unreachable, c.Unreachable)
+}
+
+// Paths is the result of network.PathCheck.
+type Paths interface {
+	Problem() string
+	Unreachable() []string
+}
 
 // check is one thing that a node verifies about itself.
 type check struct {
@@ -38,8 +62,8 @@ type check struct {
 }
 
 // CheckSelf adds to group the loops that check the node's disks, and that report the node as degraded while a disk or its network
-// does not work. network returns what is wrong with the path to other nodes' containers, or "", and must not block.
-func (p *Peer) CheckSelf(ctx context.Context, group *errgroup.Group, network func() string) {
+// does not work. They also report the nodes that it cannot reach.
+func (p *Peer) CheckSelf(ctx context.Context, group *errgroup.Group, paths Paths) {
 	data := p.Cluster.Config().DataDir
 	var checks []check
 	disk := func(d *health.Disk, severe bool) {
@@ -50,11 +74,20 @@ func (p *Peer) CheckSelf(ctx context.Context, group *errgroup.Group, network fun
 	for _, dir := range []string{"volumes", "etcd"} {
 		disk(&health.Disk{Dir: filepath.Join(data, dir), Parent: data}, true)
 	}
-	checks = append(checks, check{func() (string, bool) { return network(), true }, true})
+	checks = append(checks, check{func() (string, bool) { return paths.Problem(), true }, true})
 	for _, dir := range []string{"containers", "images", "sessions"} { // running replicas may not need these
 		disk(&health.Disk{Dir: filepath.Join(data, dir), Parent: data}, false)
 	}
-	group.Go(func() error { p.reportDegradation(ctx, checks); return nil })
+	checks = append(checks, check{func() (string, bool) { return p.leaderProblem(paths), true }, false})
+	group.Go(func() error { p.reportDegradation(ctx, checks, paths); return nil })
+}
+
+// leaderProblem reports a node that a broken path keeps from following the state. It would never learn of a new replica.
+func (p *Peer) leaderProblem(paths Paths) string {
+	if _, stale := p.Quorum.Stale(); stale && len(paths.Unreachable()) > 0 {
+		return "cannot reach the leader"
+	}
+	return ""
 }
 
 // diagnose returns the first problem of checks. known is false if a check before it has no result yet.
@@ -73,8 +106,8 @@ func plain(d holdfast.Degradation) holdfast.Degradation {
 	return holdfast.Degradation{Reason: string(reason[:min(len(reason), maxReason)]), Severe: d.Severe && len(reason) > 0}
 }
 
-// reportDegradation keeps the node's status equal to the result of checks, until ctx is done.
-func (p *Peer) reportDegradation(ctx context.Context, checks []check) {
+// reportDegradation keeps the node's status equal to the results of checks and paths, until ctx is done.
+func (p *Peer) reportDegradation(ctx context.Context, checks []check, paths Paths) {
 	var last holdfast.Degradation
 	for pause.For(ctx, reportEvery) == nil {
 		now, known := diagnose(checks)
@@ -85,11 +118,11 @@ func (p *Peer) reportDegradation(ctx context.Context, checks []check) {
 			p.warnOf(now)
 			last = now
 		}
-		snap := p.Cluster.State().Snapshot()
-		if snap.NodeStatus(p.id()).Degraded == now {
+		snap, c := p.Cluster.State().Snapshot(), newCondition(now, paths.Unreachable())
+		if c.isIn(snap.NodeStatus(p.id())) {
 			continue
 		}
-		if err := p.tellMembers(ctx, snap, now); err != nil {
+		if err := p.tellMembers(ctx, snap, c); err != nil {
 			p.Log.Debug("report the node's condition", "err", err)
 		}
 	}
@@ -108,8 +141,8 @@ func (p *Peer) warnOf(d holdfast.Degradation) {
 	p.Log.Error("this node is degraded", "reason", d.Reason)
 }
 
-// tellMembers sends d to all members at once, and returns when one has recorded it.
-func (p *Peer) tellMembers(ctx context.Context, snap *store.Snapshot, d holdfast.Degradation) (err error) {
+// tellMembers sends c to all members at once, and returns when one has recorded it.
+func (p *Peer) tellMembers(ctx context.Context, snap *store.Snapshot, c condition) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	var members []string
@@ -120,7 +153,7 @@ func (p *Peer) tellMembers(ctx context.Context, snap *store.Snapshot, d holdfast
 	}
 	results := make(chan error, len(members))
 	for _, member := range members {
-		go func() { results <- p.tell(ctx, member, d) }()
+		go func() { results <- p.tell(ctx, member, c) }()
 	}
 	for range members {
 		select {
@@ -135,9 +168,9 @@ func (p *Peer) tellMembers(ctx context.Context, snap *store.Snapshot, d holdfast
 	return err
 }
 
-func (p *Peer) tell(ctx context.Context, member string, d holdfast.Degradation) error {
+func (p *Peer) tell(ctx context.Context, member string, c condition) error {
 	if member == p.id() {
-		return recordDegradation(ctx, p.Cluster.State(), member, d)
+		return recordDegradation(ctx, p.Cluster.State(), member, c)
 	}
 	conn, err := p.Cluster.Dialer().Dial(ctx, member, degradationStream)
 	if err != nil {
@@ -145,7 +178,7 @@ func (p *Peer) tell(ctx context.Context, member string, d holdfast.Degradation) 
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	if err := json.NewEncoder(conn).Encode(d); err != nil {
+	if err := json.NewEncoder(conn).Encode(c); err != nil {
 		return fmt.Errorf("send to member %s: %w", member, err)
 	}
 	if _, err := conn.Read(make([]byte, 1)); err != nil {
@@ -162,9 +195,9 @@ func (p *Peer) serveDegradation(ctx context.Context, conn *cluster.Conn) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	d, err := readDegradation(conn)
+	c, err := readDegradation(conn)
 	if err == nil {
-		err = recordDegradation(ctx, p.Cluster.State(), conn.Peer.ID, d)
+		err = recordDegradation(ctx, p.Cluster.State(), conn.Peer.ID, c)
 	}
 	if err == nil {
 		_, err = conn.Write([]byte{'\n'})
@@ -174,24 +207,27 @@ func (p *Peer) serveDegradation(ctx context.Context, conn *cluster.Conn) {
 	}
 }
 
-func readDegradation(r io.Reader) (d holdfast.Degradation, err error) {
-	err = json.NewDecoder(io.LimitReader(r, 4<<10)).Decode(&d)
-	return plain(d), err
+func readDegradation(r io.Reader) (c condition, err error) {
+	err = json.NewDecoder(io.LimitReader(r, 4<<10)).Decode(&c)
+	return newCondition(c.Degradation, c.Unreachable), err
 }
 
-// recordDegradation writes d to the status of node, with an event if that changes it.
-func recordDegradation(ctx context.Context, state *store.Store, node string, d holdfast.Degradation) error {
+// recordDegradation writes c to the status of node, with an event if that changes its degradation.
+func recordDegradation(ctx context.Context, state *store.Store, node string, c condition) error {
 	return state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		st := *snap.NodeStatus(node)
-		if _, known := snap.Nodes.Get(node); !known || st.Degraded == d {
+		if _, known := snap.Nodes.Get(node); !known || c.isIn(&st) {
 			return nil
 		}
-		e := holdfast.Event{Type: holdfast.NodeRecovered, Node: node, Message: "node " + snap.NodeName(node) + " has recovered"}
-		if st.Degraded = d; st.IsDegraded() {
-			e.Type, e.Message = holdfast.NodeDegraded, "node "+snap.NodeName(node)+" is degraded: "+d.Reason
+		switch name := snap.NodeName(node); {
+		case st.Degraded == c.Degradation:
+		case c.Reason == "":
+			tx.Event(holdfast.Event{Type: holdfast.NodeRecovered, Node: node, Message: "node " + name + " has recovered"})
+		default:
+			tx.Event(holdfast.Event{Type: holdfast.NodeDegraded, Node: node, Message: "node " + name + " is degraded: " + c.Reason})
 		}
+		st.Degraded, st.Unreachable = c.Degradation, c.Unreachable
 		tx.Put(&st)
-		tx.Event(e)
 		return nil
 	})
 }

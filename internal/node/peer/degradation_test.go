@@ -34,12 +34,12 @@ func TestDiagnose(t *testing.T) {
 
 func FuzzReadDegradation(f *testing.F) {
 	f.Add([]byte(`{"reason":"the disk\n\u001b[2J hangs","severe":true}`))
-	f.Add([]byte(`{"severe":true}`))
+	f.Add([]byte(`{"severe":true,"unreachable":["a"]}`))
 	f.Add([]byte(`{"reason":"` + strings.Repeat("é", 1000) + `"}`))
 	f.Fuzz(func(t *testing.T, wire []byte) {
 		d, _ := readDegradation(bytes.NewReader(wire))
 		unprintable := strings.ContainsFunc(d.Reason, func(r rune) bool { return !unicode.IsPrint(r) })
-		if unprintable || utf8.RuneCountInString(d.Reason) > maxReason || d.Severe && d.Reason == "" || plain(d) != d {
+		if unprintable || utf8.RuneCountInString(d.Reason) > maxReason || d.Severe && d.Reason == "" || plain(d.Degradation) != d.Degradation {
 			t.Errorf("got %+v", d)
 		}
 	})

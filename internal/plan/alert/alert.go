@@ -21,6 +21,7 @@ const (
 	QuorumLost           = "QuorumLost"
 	NodeDead             = "NodeDead"
 	NodeDegraded         = "NodeDegraded"
+	NetworkPartition     = "NetworkPartition"
 	DiskNearlyFull       = "DiskNearlyFull"
 	IngressFailing       = "IngressFailing"
 	ServiceDown          = "ServiceDown"
@@ -131,6 +132,7 @@ func (f *finder) node(n *holdfast.Node) {
 		f.add(holdfast.Alert{Node: n.Name, Since: st.Since}, NodeDead, criticalIf(!st.Drained),
 			"start it again, or remove it with `holdfast node rm "+n.Name+"`", "node %s is dead", n.Name)
 	}
+	f.partition(n, st)
 	h, ok := f.snap.Health.Get(n.ID)
 	if !ok {
 		return
@@ -152,6 +154,20 @@ func (f *finder) node(n *holdfast.Node) {
 		if first, seen := f.hosts[host]; !st.Dead() && (!seen || at.Before(first)) {
 			f.hosts[host] = at
 		}
+	}
+}
+
+func (f *finder) partition(n *holdfast.Node, st *holdfast.NodeStatus) {
+	var names []string
+	urgent := false
+	for _, id := range st.Unreachable {
+		if other, known := f.snap.Nodes.Get(id); known && st.CannotReach(f.snap.NodeStatus(id)) {
+			names, urgent = append(names, other.Name), urgent || !st.Drained && !f.snap.NodeStatus(id).Drained
+		}
+	}
+	if slices.Sort(names); len(names) > 0 {
+		f.add(holdfast.Alert{Node: n.Name}, NetworkPartition, criticalIf(urgent), "repair the network between them, or shut one of them down; see `holdfast doctor`",
+			"node %s cannot reach containers on %s", n.Name, strings.Join(names, ", "))
 	}
 }
 

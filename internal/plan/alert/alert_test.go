@@ -60,6 +60,10 @@ func TestFiring(t *testing.T) {
 		{"suspect node", func(w *world) { w.node.Liveness = holdfast.Suspect }, ""},
 		{"dead node", func(w *world) { w.node.Liveness, w.health.DiskLow = holdfast.Dead, true }, "NodeDead! ServiceDown!@shop DiskNearlyFull"},
 		{"degraded node", func(w *world) { w.node.Degraded.Reason = "read-only" }, "NodeDegraded"},
+		{"broken path", func(w *world) { w.node.Unreachable, w.more = []string{"2"}, []any{&holdfast.Node{ID: "2"}} }, "NetworkPartition!"},
+		{"path to a dead and an unknown node", func(w *world) {
+			w.node.Unreachable, w.more = []string{"2", "3"}, []any{&holdfast.Node{ID: "2"}, &holdfast.NodeStatus{Node: "2", Liveness: holdfast.Dead}}
+		}, "NodeDead!"},
 		{"evicted node", func(w *world) {
 			w.node.Liveness, w.node.Evicted, w.node.Degraded = holdfast.Dead, true, holdfast.Degradation{Reason: "hung", Severe: true}
 		}, "NodeDegraded! ServiceDown!@shop"},

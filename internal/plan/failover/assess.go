@@ -30,11 +30,17 @@ func (s *stepper) risk() string {
 		return ""
 	}
 	for _, node := range s.db.Voters {
-		switch m := s.member(node); {
+		m := s.member(node)
+		switch {
 		case !s.follows(m):
 			return "the standby on node " + m.Name + " is not streaming"
 		case m.Status.Risk != "":
 			return "the standby on node " + m.Name + " reports: " + m.Status.Risk
+		}
+		for _, other := range m.Unreachable {
+			if slices.Contains(s.db.Voters, other) { // the new primary would have no standby
+				return "the standby on node " + m.Name + " cannot reach the one on node " + s.member(other).Name
+			}
 		}
 	}
 	return ""

@@ -33,13 +33,14 @@ type Member struct {
 	Node string
 	Name string // of the node, for messages
 	// Replica is the replica that runs the member. It is "" if there is none, or its node is dead.
-	Replica  string
-	Down     string // why the member cannot run, such as "node b is dead"; "" if it runs or is about to
-	Stopping bool   // Replica is being stopped
-	Leaving  bool   // the member is to be removed
-	Drained  bool   // its node is drained, so it should not be the primary
-	Outdated bool   // Replica is to be replaced by an update
-	Status   holdfast.MemberStatus
+	Replica     string
+	Down        string   // why the member cannot run, such as "node b is dead"; "" if it runs or is about to
+	Stopping    bool     // Replica is being stopped
+	Leaving     bool     // the member is to be removed
+	Drained     bool     // its node is drained, so it should not be the primary
+	Outdated    bool     // Replica is to be replaced by an update
+	Unreachable []string // the other members' nodes that Node cannot reach
+	Status      holdfast.MemberStatus
 }
 
 // Input is the observed state of a database.

@@ -57,6 +57,14 @@ func TestStandbysAtRisk(t *testing.T) {
 	}
 }
 
+func TestStandbysMustReachEachOther(t *testing.T) {
+	db, in := healthy()
+	in.Members[1].Unreachable = []string{"c"}
+	if db = failover.Step(db, in).Database; db.CanFailOver() || db.Primary != "a" {
+		t.Errorf("got %+v", db)
+	}
+}
+
 func TestAnUnassignedTimelineWinsNoElection(t *testing.T) {
 	db, in := healthy()
 	db.Phase, db.Open, db.Voters = holdfast.DatabaseSealing, false, []string{"c"}

@@ -34,7 +34,7 @@ const addStandbys = "run three replicas on three nodes"
 func (f *facts) databaseWithoutNode(o *Outcome, until string, detection time.Duration) {
 	switch {
 	case !f.spareMember():
-		o.fails(until+": quorum would be lost", addNodes)
+		o.fails(until+": quorum would be lost", f.quorumRemedy())
 	case f.failoverRisk != "":
 		o.fails("until the primary is back: "+f.failoverRisk, "see holdfast db status")
 	case f.standbys < 2 && f.spec.Database.Durability != holdfast.DurabilityPreferred:

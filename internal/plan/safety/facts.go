@@ -42,7 +42,9 @@ type facts struct {
 
 	nodes                int // that are not dead
 	members, deadMembers int
-	nonVoter             bool // the failing node is known not to count for quorum
+	partition            string // the names of two live members that do not reach each other, or ""
+	voters               int    // live members that all reach each other
+	nonVoter             bool   // the failing node is known not to count for quorum
 
 	sessionHosts     int // nodes that store its sessions; 0: it has none in the session store
 	sessionsInMemory bool
@@ -114,6 +116,24 @@ func (f *facts) gatherNodes(snap *store.Snapshot) {
 		}
 	}
 	f.pinned = eligible < 2
+	f.voters, f.partition = connectedMembers(snap, "")
+}
+
+// connectedMembers counts live members, other than the given one, that all reach each other. With several broken paths it may find
+// too few. partition names the ends of one, if there is any.
+func connectedMembers(snap *store.Snapshot, without string) (count int, partition string) {
+	var group []string
+	for id, n := range snap.Nodes.All("") {
+		if st := snap.NodeStatus(id); id == without || st.Role == holdfast.RoleWorker || st.Dead() {
+			continue
+		}
+		if cut := slices.IndexFunc(group, func(other string) bool { return snap.Partitioned(other, id) }); cut >= 0 {
+			partition = snap.NodeName(group[cut]) + " and " + n.Name
+		} else {
+			group = append(group, id)
+		}
+	}
+	return len(group), partition
 }
 
 func (f *facts) gatherReplicas(snap *store.Snapshot, svc *holdfast.Service) {
@@ -191,7 +211,18 @@ func (f *facts) interchangeable() bool {
 }
 
 // spareMember reports whether the cluster keeps its quorum without the failing node.
-func (f *facts) spareMember() bool { return f.nonVoter || f.members-f.deadMembers-1 > f.members/2 }
+func (f *facts) spareMember() bool { return f.nonVoter || f.voters-1 > f.members/2 }
+
+// quorumRemedy returns the advice for a cluster without a spare member.
+func (f *facts) quorumRemedy() string {
+	switch {
+	case f.partition != "":
+		return "repair the network between " + f.partition
+	case f.deadMembers > 0:
+		return "bring back the nodes that are dead"
+	}
+	return addNodes
+}
 
 // detection is how long it takes to declare a silent node dead.
 func (f *facts) detection() time.Duration { return liveness.DeadAfter(f.lease).Round(time.Second) }

@@ -25,16 +25,17 @@ func OfNode(snap *store.Snapshot, node string, now time.Time) (impacts []Impact,
 // ofNode is OfNode for the services whose keys start with prefix.
 func ofNode(snap *store.Snapshot, node, prefix string, now time.Time) (impacts []Impact, losesQuorum bool) {
 	st := snap.NodeStatus(node)
-	nonVoter := st.Role == holdfast.RoleWorker || st.Dead()
-	cluster := &facts{spec: &holdfast.Spec{}, nonVoter: nonVoter}
+	cluster := &facts{spec: &holdfast.Spec{}}
 	cluster.gatherNodes(snap)
+	rest, _ := connectedMembers(snap, node)
+	cluster.nonVoter = st.Role == holdfast.RoleWorker || st.Dead() || cluster.partition != "" && rest > cluster.members/2
 	noRoom := stranded(snap, node)
 	for _, svc := range snap.Services.All(prefix) {
 		rel, ok := snap.ReleaseOf(svc)
 		if !ok || svc.Removing {
 			continue
 		}
-		f := gather(snap, svc, &rel.Spec, now, nonVoter)
+		f := gather(snap, svc, &rel.Spec, now, cluster.nonVoter)
 		f.noRoom = noRoom[store.ServiceKey(svc.App, svc.Name)]
 		if !f.spread() {
 			f.noImage = imagecopy.Without(snap, f.spec, node)

@@ -24,6 +24,8 @@ func TestOfNode(t *testing.T) {
 	onA := &holdfast.VolumeBinding{Volume: "data", Node: "a"}
 	atRisk := database("b", "c")
 	atRisk.DatabaseOf("shop", "web").Risk = "replay is stuck"
+	partitioned := database("b", "c")
+	partitioned.NodeStatus("b").Unreachable = []string{"c"}
 	for _, tt := range []struct {
 		name        string
 		snap        *store.Snapshot
@@ -45,6 +47,8 @@ func TestOfNode(t *testing.T) {
 		{"fenced elsewhere", cluster(holdfast.Stateful, nil, 2, 2, 1), "b", true, "its replicas are fenced"},
 		{"the primary", database("b", "c"), "a", false, "safe=true no committed transaction; for 2s"},
 		{"the primary of standbys at risk", atRisk, "a", false, "safe=false no committed transaction; until the primary is back: replay is stuck"},
+		{"the only member that reaches both others", partitioned, "a", true, "safe=false"},
+		{"one end of a broken path", partitioned, "b", false, "safe=true"},
 		{"one of two standbys", database("b", "c"), "b", false, "safe=true no committed transaction; not at all"},
 		{"the only standby", database("b"), "b", false, "safe=false no committed transaction; until another standby"},
 		{"a primary without standbys", database(), "a", false, "safe=false everything in data"},

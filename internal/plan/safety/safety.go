@@ -259,10 +259,8 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 		o.fails(until+": no other node can run it", "use shared storage, or a service that replicates its data")
 	case !f.spareMember() && spread && f.sessionHosts == 0:
 		o.Until = "not at all, but nothing is replaced " + until
-	case !f.spareMember() && f.deadMembers > 0:
-		o.fails(until+": quorum would be lost", "bring back the nodes that are dead")
 	case !f.spareMember():
-		o.fails(until+": quorum would be lost", addNodes)
+		o.fails(until+": quorum would be lost", f.quorumRemedy())
 	case spread && f.sessionHosts > 0:
 		o.Until = "for about 2s, while the session store fails over"
 	case spread:
