@@ -187,6 +187,8 @@ type Database struct {
 	Floor     DatabasePosition `json:"floor,omitzero"` // the log position of Primary when it was promoted
 	// Risk says in one line why a failover would not succeed now, although the database is Open and Protected.
 	Risk string `json:"risk,omitempty"`
+	// LastStandby means that only one standby is streaming, and that it would have to wait for another after its promotion.
+	LastStandby bool `json:"lastStandby,omitempty"`
 	// Remedies lead out of the state in which clients or commits wait, in the order in which to try them.
 	Remedies []DatabaseRemedy `json:"remedies,omitempty"`
 	// Alone is when the primary lost its last standby; zero while it has one.
@@ -199,7 +201,15 @@ type Database struct {
 }
 
 // CanFailOver reports whether the loss of the primary would now lead to an automatic failover.
-func (d *Database) CanFailOver() bool { return d.Protected && d.Risk == "" }
+func (d *Database) CanFailOver() bool { return d.Protected && d.FailoverRisk() == "" }
+
+// FailoverRisk says in one line why clients would not be served after the loss of a Protected database's primary, or returns "".
+func (d *Database) FailoverRisk() string {
+	if d.Risk == "" && d.LastStandby {
+		return "the only standby would have no standby of its own"
+	}
+	return d.Risk
+}
 
 // DatabaseRemedy is a command for an operator.
 type DatabaseRemedy struct {
@@ -262,7 +272,7 @@ type MemberStatus struct {
 	Warning  string           `json:"warning,omitempty"` // one line: a problem that does not stop the member
 	Position DatabasePosition `json:"position,omitzero"` // Offset is set only while sealed
 	Port     uint16           `json:"port,omitempty"`    // on which the server listens
-	// Risk says in one line why a standby, although it is streaming, could not take part in a failover.
+	// Risk says in one line why a standby, although it is streaming, could not take part in a failover, or why a primary should hand over.
 	Risk string `json:"risk,omitempty"`
 	// The remaining fields are reported by the primary. Lag is the log that each connected standby has yet to replay, in bytes, by node.
 	SystemID string           `json:"systemId,omitempty"`

@@ -148,8 +148,8 @@ func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 		summary = st.yellow("unprotected") + ": commits are on one node only, so there is no automatic failover"
 	case !db.Alone.IsZero():
 		summary = st.red("blocked") + ": commits wait for a standby"
-	case db.Risk != "":
-		summary = st.yellow("at risk") + ": a failover would not succeed, because " + db.Risk
+	case !db.CanFailOver():
+		summary = st.yellow("at risk") + ": a failover would not succeed, because " + db.FailoverRisk()
 	}
 	a.printf("%s (%s, timeline %d) is %s\n", s.Name, strings.TrimSpace(string(db.Engine)+" "+db.Version), db.Timeline, summary)
 	t := newTable("SLOT", "NODE", "ROLE", "SYNC", "LAG", "DETAIL")

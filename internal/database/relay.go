@@ -64,7 +64,11 @@ func (r Report) Events(was holdfast.MemberStatus) (events []holdfast.Event) {
 		events = append(events, holdfast.Event{Type: holdfast.DatabaseWarned, Message: warning})
 	}
 	if risk := r.Status.Risk; risk != "" && risk != was.Risk {
-		events = append(events, holdfast.Event{Type: holdfast.DatabaseWarned, Message: "this standby cannot take part in a failover: " + risk})
+		consequence := "this standby cannot take part in a failover: "
+		if r.Status.State == holdfast.MemberPrimary {
+			consequence = "writes to this primary can fail: "
+		}
+		events = append(events, holdfast.Event{Type: holdfast.DatabaseWarned, Message: consequence + risk})
 	}
 	if failure := r.Status.Backup.Error; failure != "" && was.Backup.Error == "" {
 		events = append(events, holdfast.Event{Type: holdfast.DatabaseBackupFailed, Message: failure})

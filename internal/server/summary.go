@@ -109,7 +109,7 @@ func summarizeDatabase(snap *store.Snapshot, v *api.ServiceView, spec *holdfast.
 	db := v.Database
 	out := &api.DatabaseSummary{
 		Engine: db.Engine, Version: db.Version, Writable: db.Open && db.Alone.IsZero(), Protected: db.CanFailOver(),
-		Reason: cmp.Or(db.Reason, db.Risk), Members: []api.MemberSummary{},
+		Reason: cmp.Or(db.Reason, db.FailoverRisk()), Members: []api.MemberSummary{},
 	}
 	if db.Open && !out.Writable {
 		out.Reason = "commits wait for a standby"

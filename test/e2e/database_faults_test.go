@@ -57,6 +57,9 @@ func TestDatabaseSurvivesFaults(t *testing.T) {
 	w.replacesADegradedPrimary("a hung disk", "does not complete writes", (*netlab.Node).HangDisk)
 	w.replacesADegradedPrimary("a broken container network", "cannot reach containers", s.BreakContainerNetwork)
 	w.reportsPartitionedStandbys()
+	if *databaseLong {
+		w.replacesAFullPrimary()
+	}
 
 	t.Logf("seed %d", *databaseSeed)
 	for i, fault := range randomFaults(s, *databaseSeed, *databaseFaults,
@@ -103,6 +106,25 @@ func (w *tellers) replacesADegradedPrimary(what, reason string, fault func(*netl
 	}
 	primary.MendDisk()
 	w.segment.Heal()
+	w.protected(at.Node, 2)
+	w.mustAudit(at.Node)
+}
+
+// replacesAFullPrimary checks that commits resume while the primary's disk stays full.
+func (w *tellers) replacesAFullPrimary() {
+	primary, others := w.protected(w.Node, 2)
+	at := app{others[0], w.dir}
+	was := at.service("db").Database.Primary
+	w.during("a full disk", func() {
+		primary.FillDisk()
+		at.Eventually(time.Minute, "another node has the primary", func() error {
+			if db := at.service("db").Database; db.Primary == was || !db.Open {
+				return at.Explain("db", "status", "--app", "bank")
+			}
+			return nil
+		})
+	})
+	primary.FreeDisk()
 	w.protected(at.Node, 2)
 	w.mustAudit(at.Node)
 }

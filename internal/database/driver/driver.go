@@ -59,6 +59,7 @@ type Base struct {
 	warnings   map[string]warning // by topic
 	risks      map[string]string  // by topic
 	replay     replay
+	fullChecks int           // consecutive calls of NoteSpace that found the disk full
 	unanswered time.Duration // see Request
 	maintained time.Time
 }
@@ -119,11 +120,14 @@ func (b *Base) CheckVersion(data, image string) error {
 	return fmt.Errorf("the data is from %s %s, and the image has version %s: use an image of version %[2]s, or dump and restore into a new volume", b.Engine, data, image)
 }
 
-// Report publishes a status with the current warnings and port, and for a standby its risk.
+// Report publishes a status with the current warnings and port, and for a standby or primary its risk.
 func (b *Base) Report(m database.Monitor, st holdfast.MemberStatus) {
 	st.Warning, st.Port = b.warningsAt(time.Now()), b.Port
-	if st.State == holdfast.MemberStandby {
+	switch st.State {
+	case holdfast.MemberStandby:
 		st.Risk = b.risk()
+	case holdfast.MemberPrimary:
+		st.Risk = b.risks[diskTopic]
 	}
 	m.Report(st)
 }

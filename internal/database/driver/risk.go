@@ -25,6 +25,22 @@ func (b *Base) risk() string {
 	return b.risks[slices.Min(slices.Collect(maps.Keys(b.risks)))]
 }
 
+// diskTopic is the only risk that also applies to a primary.
+const diskTopic = "disk"
+
+// DiskFull reports whether the server has no room to extend a table.
+func (b *Base) DiskFull() bool { return b.Free() < 1<<20 }
+
+// NoteSpace sets a risk once the disk was full in three consecutive calls. The temporary files of one query fill it more briefly.
+func (b *Base) NoteSpace() {
+	if !b.DiskFull() {
+		b.fullChecks = 0
+		b.SetRisk(diskTopic, "")
+	} else if b.fullChecks++; b.fullChecks >= 3 {
+		b.SetRisk(diskTopic, "its disk is full")
+	}
+}
+
 // replayTimeout is how long a standby that has log to replay may stay at one position.
 const replayTimeout = 15 * time.Second
 

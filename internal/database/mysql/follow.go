@@ -121,6 +121,13 @@ func (e *Engine) detach(ctx context.Context, waiting func()) (transactions, erro
 		}
 		return transactions{}, err
 	}
+	st, err := e.replication(ctx)
+	if err == nil {
+		err = e.checkFilters(st)
+	}
+	if err != nil {
+		return transactions{}, err
+	}
 	if !e.drained {
 		if err := e.drain(ctx, waiting); err != nil {
 			return transactions{}, err
@@ -285,6 +292,9 @@ func (s *standby) watch(ctx context.Context, attached primaryState) error {
 	for begun, streamed := time.Now(), false; ; {
 		st, err := s.replication(ctx)
 		if err != nil {
+			return err
+		}
+		if err := s.checkFilters(st); err != nil {
 			return err
 		}
 		own, err := s.standbyLog(ctx)

@@ -60,7 +60,7 @@ func (m *mariadb) beforeStart() ([]string, error) {
 		"--server-id=" + id, "--gtid-domain-id=" + id, "--gtid-strict-mode", "--event-scheduler=OFF",
 		"--skip-rpl-semi-sync-slave-enabled", // it would make crash recovery discard transactions, which may have been acknowledged
 		"--rpl-semi-sync-slave-kill-conn-timeout=1", "--master-retry-count=1",
-		"--replicate-ignore-table=mysql.gtid_slave_pos", // a dump of all databases drops it, which would stop the applier
+		"--replicate-ignore-table=" + ownFilter, // a dump of all databases drops it, which would stop the applier
 		"--loose-slave-connections-needed-for-purge=0",
 	}, err
 }

@@ -67,3 +67,19 @@ func FuzzPeerRequest(f *testing.F) {
 		}
 	})
 }
+
+func TestHasFilter(t *testing.T) {
+	for _, c := range []struct {
+		status row
+		want   bool
+	}{
+		{nil, false},
+		{row{"replica_io_running": "Yes", "replicate_do_db": "", "replicate_ignore_table": ownFilter}, false},
+		{row{"replicate_ignore_table": ownFilter + ",shop.orders"}, true},
+		{row{"replicate_wild_ignore_table": "shop.%"}, true},
+	} {
+		if hasFilter(c.status) != c.want {
+			t.Errorf("%v: want %t", c.status, c.want)
+		}
+	}
+}

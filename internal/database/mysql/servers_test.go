@@ -341,6 +341,16 @@ func TestSettingsAreRestored(t *testing.T) {
 	g.switchOver()
 }
 
+func TestFilteredStandbyIsCopiedAgain(t *testing.T) {
+	g := newGroup(t)
+	filter := g.either("SET GLOBAL replicate_wild_ignore_table = 'shop.%'", "CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE = ('shop.%')")
+	g.eventually("a filter is set", func() error { // the manager may start replication in between
+		_, err := g.run(g.standby(), "STOP REPLICA SQL_THREAD; "+filter)
+		return err
+	})
+	g.switchOver()
+}
+
 func TestLogIsReset(t *testing.T) {
 	g := newGroup(t)
 	reset := g.either("RESET MASTER", "RESET BINARY LOGS AND GTIDS")

@@ -263,11 +263,12 @@ func (s *standby) watch(ctx context.Context) error {
 	}
 }
 
-// maintain checks the settings, and that the other members could log in here after a promotion.
+// maintain checks the disk and the settings, and that the other members could log in here after a promotion.
 func (s *standby) maintain(ctx context.Context) error {
 	if !s.MaintenanceDue() {
 		return nil
 	}
+	s.NoteSpace()
 	if _, err := s.enforce(ctx); err != nil {
 		return err
 	}

@@ -203,11 +203,12 @@ func (p *primary) checkIsolation(senders []walSender) error {
 	return nil
 }
 
-// maintain checks the settings, the postmaster and the managers' role, and releases the log that was retained for former members.
+// maintain checks the disk, the settings, the postmaster and the managers' role, and releases the log that was retained for former members.
 func (p *primary) maintain(ctx context.Context) error {
 	if !p.MaintenanceDue() {
 		return nil
 	}
+	p.NoteSpace()
 	if _, err := p.enforce(ctx); err != nil {
 		return err
 	}

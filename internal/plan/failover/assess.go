@@ -16,12 +16,20 @@ func (s *stepper) assess() {
 	if !s.in.Stopped {
 		risk, remedies = s.risk(), s.remedies()
 	}
-	if risk == db.Risk && slices.Equal(remedies, db.Remedies) {
+	last := s.lastStandby()
+	if risk == db.Risk && last == db.LastStandby && slices.Equal(remedies, db.Remedies) {
 		return
 	}
-	if db.Risk, db.Remedies = risk, remedies; len(s.Changes) == 0 {
+	if db.Risk, db.LastStandby, db.Remedies = risk, last, remedies; len(s.Changes) == 0 {
 		s.change("", risk, "assess database %s", db.Service)
 	}
+}
+
+// lastStandby computes holdfast.Database.LastStandby.
+func (s *stepper) lastStandby() bool {
+	db := s.db
+	return db.Open && len(db.Voters) == 1 && s.in.Durability != holdfast.DurabilityPreferred &&
+		!slices.ContainsFunc(s.in.Members, func(m Member) bool { return m.Node != db.Voters[0] && s.follows(m) })
 }
 
 // risk returns why a voter could not be sealed and promoted now, or "".

@@ -370,6 +370,8 @@ func (s *stepper) switchOver(primary Member) {
 	case !db.Protected:
 	case primary.Leaving:
 		s.announce(ready, "its primary must leave node "+primary.Name)
+	case primary.Status.Risk != "" && (len(ready) > 1 || s.in.Durability == holdfast.DurabilityPreferred): // the successor must not depend on it
+		s.announce(ready, "the primary on node "+primary.Name+" reports: "+primary.Status.Risk)
 	case primary.Drained:
 		s.announce(slices.DeleteFunc(ready, func(node string) bool { return s.member(node).Drained }), "node "+primary.Name+" is drained")
 	case primary.Outdated && s.in.Updating:

@@ -65,6 +65,34 @@ func TestStandbysMustReachEachOther(t *testing.T) {
 	}
 }
 
+func TestOneStandbyPromisesNoFailover(t *testing.T) {
+	for durability, want := range map[holdfast.DatabaseDurability]bool{"": false, holdfast.DurabilityPreferred: true} {
+		db, in := healthy()
+		db.Sync, db.Voters, in.Durability = []string{"b"}, []string{"b"}, durability
+		in.Members[2] = failover.Member{Node: "c", Down: "the node is dead"}
+		if db = failover.Step(db, in).Database; db.CanFailOver() != want {
+			t.Errorf("with durability %q: %+v", durability, db)
+		}
+	}
+}
+
+// If a standby's disk is full too, the primary stays, so that an administrator can still read and delete data.
+func TestAPrimaryWithAFullDiskHandsOver(t *testing.T) {
+	for full, want := range map[int]string{1: "b", 2: "", 3: ""} {
+		db, in := healthy()
+		for i := range full {
+			in.Members[i].Status.Risk = "its disk is full"
+		}
+		for range 3 {
+			in.Members[0].Status.Epoch = db.Epoch
+			db = failover.Step(db, in).Database
+		}
+		if db.Successor != want {
+			t.Errorf("with %d full disks, the successor is %q", full, db.Successor)
+		}
+	}
+}
+
 func TestAnUnassignedTimelineWinsNoElection(t *testing.T) {
 	db, in := healthy()
 	db.Phase, db.Open, db.Voters = holdfast.DatabaseSealing, false, []string{"c"}
