@@ -74,7 +74,7 @@ type tally struct {
 	hear  []string // receive its heartbeats, possibly after a vote
 	miss  []string // miss its heartbeats
 	voted []string
-	void  bool // a vote prevents one of them from granting the lease
+	void  bool // one of them receives its heartbeats, but its vote prevents it from granting the lease
 }
 
 func (j *judge) count(group []string) tally {
@@ -89,7 +89,7 @@ func (j *judge) count(group []string) tally {
 		}
 		s := report.Suspicions[j.Node.ID]
 		vote := s.Liveness == holdfast.Dead && s.Epoch >= j.next.Epoch
-		t.void = t.void || vote
+		t.void = t.void || vote && s.Resumed
 		switch {
 		case vote && s.Resumed, s.Liveness == "", s.Liveness == holdfast.Dead && !vote:
 			t.hear = append(t.hear, w)
@@ -138,7 +138,8 @@ func (j *judge) lost(t tally) bool {
 }
 
 // heard marks a node alive because a majority of witnesses receive its heartbeats. A new epoch
-// voids any votes against it.
+// voids any votes against it. That waits until it helps, because a member that is cut off from the leader cannot learn of a
+// new epoch, and would lose its lease.
 func (j *judge) heard(t tally) {
 	if t.void || j.next.Liveness == holdfast.Dead {
 		j.beginEpoch()

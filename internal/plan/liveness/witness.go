@@ -21,7 +21,7 @@ type nodeState struct {
 	lease   time.Duration // the node's last known lease length
 	acked   time.Duration // last acknowledged heartbeat, or when the witness started listening
 	expiry  time.Duration // the node may hold a lease until then
-	heard   time.Duration // last heartbeat, acknowledged or not; 0 if none
+	heard   time.Duration // last heartbeat of the current epoch, acknowledged or not; 0 if none
 	voted   bool
 	vote    uint64 // heartbeats of this epoch and earlier ones are rejected
 	evicted bool   // its heartbeats are ignored
@@ -86,11 +86,11 @@ func (h *nodeState) advanceEpoch(now time.Duration, epoch uint64) {
 func (w *Witness) Receive(now time.Duration, b Heartbeat) bool {
 	w.wake(now)
 	h := w.nodes[b.Node]
-	if h == nil || h.evicted {
+	if h == nil || h.evicted || b.Epoch < h.epoch { // a node that stays in a past epoch has no lease, and must be declared dead
 		return false
 	}
 	h.heard = now
-	if h.voted && b.Epoch <= h.vote || b.Epoch < h.epoch {
+	if h.voted && b.Epoch <= h.vote {
 		return false
 	}
 	h.advanceEpoch(now, b.Epoch)
