@@ -127,7 +127,7 @@ func (b *Base) Report(m database.Monitor, st holdfast.MemberStatus) {
 	case holdfast.MemberStandby:
 		st.Risk = b.risk()
 	case holdfast.MemberPrimary:
-		st.Risk = b.risks[diskTopic]
+		st.Risk = b.primaryRisk()
 	}
 	m.Report(st)
 }

@@ -25,20 +25,32 @@ func (b *Base) risk() string {
 	return b.risks[slices.Min(slices.Collect(maps.Keys(b.risks)))]
 }
 
-// diskTopic is the only risk that also applies to a primary.
-const diskTopic = "disk"
+const (
+	// FullDisk is the free space below which a server cannot extend a table.
+	FullDisk = 1 << 20
+	// standbyRoom is what a standby needs to take over. Disks often fill together, and a successor must not be full a moment later.
+	standbyRoom = 64 << 20
+	// fullAfter is the number of checks for which a primary's disk may be full. The temporary files of one query fill it more briefly.
+	fullAfter = 3
+)
 
-// DiskFull reports whether the server has no room to extend a table.
-func (b *Base) DiskFull() bool { return b.Free() < 1<<20 }
-
-// NoteSpace sets a risk once the disk was full in three consecutive calls. The temporary files of one query fill it more briefly.
-func (b *Base) NoteSpace() {
-	if !b.DiskFull() {
+// NoteSpace records a check of the disk's free space, in bytes.
+func (b *Base) NoteSpace(free uint64) {
+	if b.fullChecks++; free >= FullDisk {
 		b.fullChecks = 0
-		b.SetRisk(diskTopic, "")
-	} else if b.fullChecks++; b.fullChecks >= 3 {
-		b.SetRisk(diskTopic, "its disk is full")
 	}
+	b.SetRisk("disk", "")
+	if free < standbyRoom {
+		b.SetRisk("disk", "its disk is almost full")
+	}
+}
+
+// primaryRisk returns why this member, as the primary, should hand over, or "".
+func (b *Base) primaryRisk() string {
+	if b.fullChecks < fullAfter {
+		return ""
+	}
+	return "its disk is full"
 }
 
 // replayTimeout is how long a standby that has log to replay may stay at one position.

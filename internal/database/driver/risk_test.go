@@ -20,3 +20,16 @@ func TestReplayMustMakeProgress(t *testing.T) {
 		}
 	})
 }
+
+// A standby is at risk before a primary with the same disk hands over to it.
+func TestNoteSpace(t *testing.T) {
+	var b Base
+	for i, c := range []struct {
+		free             uint64
+		standby, primary bool
+	}{{1 << 30, false, false}, {8 << 20, true, false}, {0, true, false}, {0, true, false}, {0, true, true}, {8 << 20, true, false}, {1 << 30, false, false}} {
+		if b.NoteSpace(c.free); (b.risk() != "") != c.standby || (b.primaryRisk() != "") != c.primary {
+			t.Errorf("check %d: a standby reports %q, and a primary %q", i, b.risk(), b.primaryRisk())
+		}
+	}
+}

@@ -27,7 +27,7 @@ func (e *Engine) checkFilters(st row) error {
 	if e.Exists(filteredFile) {
 		return errFiltered
 	}
-	if !hasFilter(st) {
+	if e.filtered = e.filtered || hasFilter(st); !e.filtered {
 		return nil
 	}
 	e.Notice(errFiltered.Error())

@@ -398,7 +398,7 @@ func (s *standby) clone(ctx context.Context) error {
 	if err := s.copyPrimary(ctx, primary); err != nil {
 		return driver.Expensive(errors.Join(err, s.Data.RemoveAll(driver.CloneDir)))
 	}
-	s.broken, s.attached = nil, false
+	s.broken, s.attached, s.filtered = nil, false, false
 	return s.InstallClone(s.orders)
 }
 

@@ -101,6 +101,8 @@ type Engine struct {
 
 	serverState
 	source atomic.Pointer[source] // what standbys get from this member; nil unless it is the primary
+
+	filtered bool // like filteredFile, in case that cannot be written
 }
 
 // serverState is what the manager knows about the running server.

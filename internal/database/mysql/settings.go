@@ -112,7 +112,7 @@ func (e *Engine) noteUndone(variable string) {
 
 // maintain does the periodic work of all roles. replicated is whether other members can take over.
 func (e *Engine) maintain(ctx context.Context, replicated bool) error {
-	if replicated && e.DiskFull() {
+	if replicated && e.Free() < driver.FullDisk {
 		return driver.Fatal(errors.New("the disk is full")) // the server would wait for space, and look healthy
 	}
 	if err := errors.Join(e.checkAccount(ctx), e.enforce(ctx)); err != nil {

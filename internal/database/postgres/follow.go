@@ -268,7 +268,7 @@ func (s *standby) maintain(ctx context.Context) error {
 	if !s.MaintenanceDue() {
 		return nil
 	}
-	s.NoteSpace()
+	s.NoteSpace(s.Free())
 	if _, err := s.enforce(ctx); err != nil {
 		return err
 	}

@@ -44,6 +44,7 @@ type primary struct {
 
 	replies map[string]string // the time of each synchronous standby's last reply, by its own clock
 	silent  int               // consecutive slow polls without a new reply
+	unheard map[[2]string]int // consecutive slow polls with the same reply, by a WAL sender's process ID and that reply's time
 }
 
 func (p *primary) run(ctx context.Context) error {
@@ -116,17 +117,20 @@ type walSender struct {
 	node              string // "" if the client is no member
 	synchronous       bool
 	flushed, replayed uint64
-	replied           string
+	pid, replied      string
+	timeout           time.Duration // without a reply, after which it should exit; 0 for none
 }
 
 // senders returns the connected standbys, and the end of the flushed log after they were listed.
 func (p *primary) senders(ctx context.Context) (all []walSender, flushed uint64, _ error) {
-	rows, err := p.query(ctx, "SELECT application_name, sync_priority > 0, flush_lsn, replay_lsn, reply_time FROM pg_stat_replication")
+	rows, err := p.query(ctx, `SELECT application_name, sync_priority > 0, flush_lsn, replay_lsn, reply_time, pid,
+		ceil(extract(epoch FROM current_setting('wal_sender_timeout')::interval)) FROM pg_stat_replication`)
 	if err != nil {
 		return nil, 0, err
 	}
 	for _, row := range rows {
-		s := walSender{synchronous: row[1] == "t", flushed: parseLSN(row[2]), replayed: parseLSN(row[3]), replied: row[4]}
+		s := walSender{synchronous: row[1] == "t", flushed: parseLSN(row[2]), replayed: parseLSN(row[3]), replied: row[4], pid: row[5]}
+		s.timeout = time.Duration(driver.Number(row[6])) * time.Second
 		if node, ok := strings.CutPrefix(row[0], memberName("")); ok {
 			s.node = node
 		}
@@ -162,7 +166,7 @@ func (p *primary) watch(ctx context.Context, self identity) error {
 		}
 		if time.Since(lastSlow) >= driver.SlowPoll {
 			lastSlow = time.Now()
-			if err := errors.Join(p.checkIsolation(senders), p.maintain(ctx)); err != nil {
+			if err := errors.Join(p.checkIsolation(senders), p.checkSenders(senders), p.maintain(ctx)); err != nil {
 				return err
 			}
 		}
@@ -203,12 +207,32 @@ func (p *primary) checkIsolation(senders []walSender) error {
 	return nil
 }
 
+// checkSenders fails a primary with a WAL sender that has long outlived its timeout. That process is stuck, and holds its standby's
+// replication slot. Killing it would restart the server.
+func (p *primary) checkSenders(senders []walSender) error {
+	before := p.unheard
+	p.unheard = map[[2]string]int{}
+	for _, s := range senders {
+		if s.timeout == 0 || s.replied == "" || !slices.Contains(p.orders.Members, s.node) {
+			continue
+		}
+		key := [2]string{s.pid, s.replied}
+		if p.unheard[key] = before[key] + 1; time.Duration(p.unheard[key])*driver.SlowPoll > s.timeout+senderGrace {
+			return driver.Fatal(fmt.Errorf("its WAL sender, process %s, is stuck", s.pid))
+		}
+	}
+	return nil
+}
+
+// senderGrace is how long a WAL sender may take to notice its timeout.
+const senderGrace = 10 * time.Second
+
 // maintain checks the disk, the settings, the postmaster and the managers' role, and releases the log that was retained for former members.
 func (p *primary) maintain(ctx context.Context) error {
 	if !p.MaintenanceDue() {
 		return nil
 	}
-	p.NoteSpace()
+	p.NoteSpace(p.Free())
 	if _, err := p.enforce(ctx); err != nil {
 		return err
 	}

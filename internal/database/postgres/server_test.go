@@ -11,8 +11,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -303,4 +306,23 @@ func TestLastCopyWasPromotedByHand(t *testing.T) {
 	p.primary, p.standby = last, p.primary
 	p.run()
 	p.standby.awaitValue("SELECT sum(n) FROM t", "3")
+}
+
+// A stopped WAL sender holds its standby's replication slot, so the standby cannot reconnect.
+func TestPrimaryFailsWithStuckWALSender(t *testing.T) {
+	p := newPair(t)
+	p.primary.sql("ALTER SYSTEM SET wal_sender_timeout = '3s'", "SELECT pg_reload_conf()")
+	sender, err := p.primary.try("SELECT pid FROM pg_stat_replication")
+	p.primary.check(err)
+	pid, err := strconv.Atoi(sender)
+	p.primary.check(err)
+	p.primary.check(syscall.Kill(pid, syscall.SIGSTOP))
+	resume := sync.OnceFunc(func() { syscall.Kill(pid, syscall.SIGCONT) })
+	defer resume()
+	if st := p.primary.await(holdfast.MemberFailed); !strings.Contains(st.Detail, "WAL sender") {
+		t.Errorf("the primary failed with %q", st.Detail)
+	}
+	resume() // the end of its container would kill it
+	p.failOver(0)
+	p.replicates(1)
 }
