@@ -122,6 +122,7 @@ func (c *Call) guard(f func() []Value, handle func(Value) Value) []Value {
 	var out []Value
 	switch err := c.try(func() { out = f() }).(type) { //nolint:errorlint // Lua errors are never wrapped
 	case nil:
+		c.use(len(out) / 4)
 		return append([]Value{true}, out...)
 	case *Error:
 		return []Value{false, handle(err.Value)}
@@ -163,7 +164,7 @@ func toNumber(c *Call) []Value {
 		c.bad(1, "base out of range")
 	}
 	text := c.String(0)
-	c.Touch(len(text))
+	c.use(1 + len(text)/digitsPerStep)
 	text = lower(strings.Trim(text, " \t\n\v\f\r"))
 	digits, negative := strings.CutPrefix(text, "-")
 	if base == 16 {

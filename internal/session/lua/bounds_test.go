@@ -23,6 +23,7 @@ func FuzzShapes(f *testing.F) {
 		f.Add(uint8(i), uint16(40_000), uint8(0), uint16(0))
 		f.Add(uint8(i), uint16(45), uint8(0), uint16(50))
 	}
+	f.Add(uint8(17), uint16(95), uint8(16), uint16(56)) // many results through many pcalls
 	f.Fuzz(func(t *testing.T, inner uint8, n uint16, outer uint8, m uint16) {
 		defer debug.SetMaxStack(debug.SetMaxStack(64 << 20))
 		a, b := shapes[int(inner)%len(shapes)], shapes[int(outer)%len(shapes)]
@@ -42,7 +43,7 @@ func FuzzShapes(f *testing.F) {
 
 // Each statement takes as long as hundreds of simple ones, so it must cost many steps.
 func TestSlowStatementsCostSteps(t *testing.T) {
-	const setup = `local x, long, holes, gone = 1, ('a'):rep(1e5), {}, {}
+	const setup = `local x, long, holes, gone, digits = 1, ('a'):rep(1e5), {}, {}, ('1'):rep(1000) .. 'e'
 		for i = 1, 5000 do holes[i], gone[-i] = i, i end
 		for i = 1, 4999 do holes[i], gone[-i] = nil, nil end
 		local function each(...) for i = 1, 2000 do %s end end
@@ -63,6 +64,7 @@ func TestSlowStatementsCostSteps(t *testing.T) {
 		"(''):find(long)",
 		"math.fmod(1e308, 1e-308)",
 		"tonumber('4.9e-324')",
+		"tonumber(digits)",
 		"cjson.decode('4.9e-324')",
 	} {
 		if _, err := run(fmt.Sprintf(setup, "do "+stmt+" end"), 200_000); !errors.Is(err, ErrSteps) {

@@ -62,14 +62,17 @@ func (r *Run) numberOf(v Value) (float64, bool) {
 	case float64:
 		return v, true
 	case string:
-		r.chargeRead(v)
 		return r.parseNumber(v)
 	}
 	return 0, false
 }
 
-// parseNumber is parseNumber with a cost for the numbers that may need long arithmetic.
+// digitsPerStep is the number of bytes that one step parses as a number.
+const digitsPerStep = 8
+
+// parseNumber is parseNumber with a cost for the length, and for the numbers that may need long arithmetic.
 func (r *Run) parseNumber(text string) (float64, bool) {
+	r.use(len(text) / digitsPerStep)
 	n, ok := parseNumber(text)
 	if len(text) > 20 && ok || math.Abs(n) > 1e30 || n != 0 && math.Abs(n) < 1e-30 || n == 0 && ok && len(text) > 5 {
 		r.use(300)
