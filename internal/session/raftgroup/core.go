@@ -70,7 +70,8 @@ type core struct {
 	beating   bool   // the heartbeats of the last tick are not sent yet
 	partner   uint64 // on the leader, the first voter to answer a heartbeat since the last tick
 
-	lastAck [2]uint64 // term and index
+	lastAck    [2]uint64            // term and index
+	lastAppend map[uint64][2]uint64 // by replica: the leader's term and the index that its last entries followed, since the last tick
 
 	send  []*raftpb.Message // to other nodes
 	write []*raftpb.Message // MsgStorageAppend, in order
@@ -102,7 +103,8 @@ func newCore(id, origin uint64, space *keyspace.Space, mem *raft.MemoryStorage, 
 	}
 	c := &core{
 		id: id, origin: origin, space: space, mem: mem, clock: clock, conf: conf,
-		applied: snap.GetMetadata().GetIndex(), appliedTerm: snap.GetMetadata().GetTerm(),
+		lastAppend: map[uint64][2]uint64{},
+		applied:    snap.GetMetadata().GetIndex(), appliedTerm: snap.GetMetadata().GetTerm(),
 	}
 	last, _ := c.spaceClock()
 	c.setTime(last)
@@ -132,6 +134,7 @@ func (c *core) fresh() bool { return c.alone() && c.appliedTerm == c.term }
 func (c *core) tick() {
 	c.ticks++
 	c.partner, c.beating = raft.None, true
+	clear(c.lastAppend)
 	c.rn.Tick()
 	c.hurryElection()
 	c.steer()
@@ -380,6 +383,17 @@ func (c *core) repeatsAck(m, r *raftpb.Message) bool {
 	last := c.lastAck
 	c.lastAck = [2]uint64{r.GetTerm(), r.GetIndex()}
 	return c.lastAck == last && m.GetCommit() == r.GetIndex()
+}
+
+// repeatsAppend reports whether m sends a replica the same entries again within one tick. Raft probes a replica with up to 1 MiB for
+// each heartbeat that it answers, and one that was stuck answers hundreds at once.
+func (c *core) repeatsAppend(m *raftpb.Message) bool {
+	if m.GetType() != raftpb.MsgApp || len(m.GetEntries()) == 0 {
+		return false
+	}
+	last := c.lastAppend[m.GetTo()]
+	c.lastAppend[m.GetTo()] = [2]uint64{m.GetTerm(), m.GetIndex()}
+	return c.lastAppend[m.GetTo()] == last
 }
 
 // stored must be called once a message from write is on disk.

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -185,4 +186,58 @@ func TestAReplicaThatLostAcknowledgedEntriesFailsWithoutAPanic(t *testing.T) {
 		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(2)), From: new(uint64(1)), Term: new(uint64(2)), Commit: new(uint64(10)),
 	}})
 	waitFor(t, "ErrCorrupt", func() bool { return errors.Is(g.Failed(), ErrCorrupt) })
+}
+
+// hang blocks a replica, as a write to a hung disk does, until resume is called.
+func hang(t *testing.T, g *Group) (resume func()) {
+	blocked, resumed := make(chan struct{}), make(chan struct{})
+	g.post(func() { close(blocked); <-resumed })
+	<-blocked
+	resume = sync.OnceFunc(func() { close(resumed) })
+	t.Cleanup(resume)
+	return resume
+}
+
+// A former leader answers all heartbeats that it missed at once. Its successor must not send it the log for each answer.
+func TestResumedReplicaIsNotFlooded(t *testing.T) {
+	c := newCluster(t, "", 1, 2, 3)
+	var hung uint64
+	for hung == 0 {
+		must(t, c.groups[1], "SET", "a", "1")
+		hung = c.groups[1].Leader()
+	}
+	resume := hang(t, c.groups[hung])
+	must(t, c.groups[hung%3+1], "SET", "a", "2")
+	const missed = 60
+	var heartbeats, appends atomic.Int32
+	behind := make(chan struct{})
+	c.mu.Lock()
+	c.sent = func(m *raftpb.Message) {
+		switch {
+		case m.GetTo() != hung:
+		case m.GetType() == raftpb.MsgApp && len(m.GetEntries()) > 0:
+			appends.Add(1)
+		case m.GetType() == raftpb.MsgHeartbeat && heartbeats.Add(1) == missed:
+			close(behind)
+		}
+	}
+	c.mu.Unlock()
+	<-behind
+	resume()
+	if got := must(t, c.groups[hung], "INCR", "a"); got == ":2\r\n" || appends.Load() > missed/2 {
+		t.Errorf("INCR is %q after %d messages with entries", got, appends.Load())
+	}
+}
+
+func TestHungReplicaDropsMessages(t *testing.T) {
+	g := newCluster(t, "", 1).groups[1]
+	hang(t, g)
+	for range 2 * maxBacklog {
+		g.Step([]*raftpb.Message{{Type: raftpb.MsgHeartbeat.Enum()}})
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(g.mail) != maxBacklog {
+		t.Errorf("%d deliveries wait, want %d", len(g.mail), maxBacklog)
+	}
 }

@@ -74,6 +74,7 @@ type Group struct {
 	isFresh, isLeader atomic.Bool
 	leader            atomic.Uint64
 	others            atomic.Int32
+	backlog           atomic.Int32 // calls of Step in mail
 
 	turn sync.Mutex // held while using core and batcher; run releases it only to wait
 
@@ -447,6 +448,9 @@ func (g *Group) Time(at time.Time) int64 {
 // Leader returns the replica that leads, 0 when none is known.
 func (g *Group) Leader() uint64 { return g.leader.Load() }
 
+// maxBacklog is the number of calls of Step that may wait for a replica, as when its disk hangs. Further messages are lost.
+const maxBacklog = 1024
+
 // Step processes messages from another node's Transport. It drops messages addressed to another ID,
 // such as an earlier incarnation on this node, because raft does not check the recipient.
 func (g *Group) Step(messages []*raftpb.Message) {
@@ -458,7 +462,10 @@ func (g *Group) Step(messages []*raftpb.Message) {
 		}
 		g.turn.Unlock()
 	}
-	g.post(func() { g.receive(messages) })
+	if g.backlog.Load() < maxBacklog {
+		g.backlog.Add(1)
+		g.post(func() { g.backlog.Add(-1); g.receive(messages) })
+	}
 }
 
 func (g *Group) receive(messages []*raftpb.Message) {

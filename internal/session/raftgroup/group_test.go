@@ -29,6 +29,7 @@ type cluster struct {
 	groups map[uint64]*Group
 	spaces map[uint64]*keyspace.Space
 	dir    string
+	sent   func(*raftpb.Message) // called with mu held, unless nil
 }
 
 func newCluster(t *testing.T, dir string, ids ...uint64) *cluster {
@@ -73,6 +74,11 @@ func (c *cluster) SendSnapshot(_ context.Context, node uint64, m *raftpb.Message
 func (c *cluster) Send(node uint64, messages []*raftpb.Message) {
 	c.mu.Lock()
 	g := c.groups[node]
+	for _, m := range messages {
+		if c.sent != nil {
+			c.sent(m)
+		}
+	}
 	c.mu.Unlock()
 	if g == nil {
 		return

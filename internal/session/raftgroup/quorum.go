@@ -36,6 +36,8 @@ func (c *core) enqueue(m *raftpb.Message) {
 	switch {
 	case m.GetType() == raftpb.MsgHeartbeat && !c.beating && c.partner != raft.None && m.GetTo() != c.partner:
 		return // it only confirms reads; if the partner fails, the next tick's heartbeats do that
+	case c.repeatsAppend(m):
+		return
 	case m.GetType() == raftpb.MsgReadIndex && m.GetFrom() == c.id:
 		m.LogTerm = new(c.rn.BasicStatus().GetTerm()) // otherwise unused; older versions send none
 	}
