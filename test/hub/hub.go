@@ -52,6 +52,12 @@ func servers(dir string) group {
 				"/hub": at(""), "/etc/nginx/nginx.conf": at("nginx.conf"), "/etc/nginx/conf.d/default.conf": at("default.conf"),
 				"/etc/my.cnf": at("my.cnf"),
 			},
+			// Each node of a test unpacks the image. Half of it is PostgreSQL's optional JIT compiler, and tools that no test runs.
+			Run: []string{
+				"cd /usr/lib && rm -rf */libLLVM* */libz3* postgresql/*/lib/llvmjit* postgresql/*/lib/bitcode */perl/*/CORE */perl/*/auto/Encode",
+				"cd /usr/bin && rm -f aria_* myisam* innochecksum perror replace resolve_stack_dump mariadb-conv mariadb-plugin mariadb-slap mariadb-waitpid",
+				"rm -rf /usr/share/i18n",
+			},
 		},
 		images: map[string]v1.Config{
 			"mariadb:10.11": {
