@@ -169,6 +169,7 @@ func TestPublishedPorts(t *testing.T) {
 // server that calls its own port sees the node's address, because a reply to its own address would
 // never leave the container.
 func TestClientIPIsPreserved(t *testing.T) {
+	variantOf(t, TestClientIPIsPreservedAcrossNodes)
 	t.Parallel()
 	s := netlab.Cluster(t, 2)
 	s.Nodes[0].StartAgent()

@@ -209,6 +209,9 @@ func (a postcards) change(file, from, to string) {
 	}
 }
 
+// postcardsRate is in requests per second. Each request forks a PostgreSQL process.
+const postcardsRate = 10
+
 // Typical operations in an app's first weeks.
 func TestTypicalAppLifecycle(t *testing.T) {
 	t.Parallel()
@@ -235,7 +238,7 @@ func TestTypicalAppLifecycle(t *testing.T) {
 	}
 
 	a.change(".env", "Wish you were here", "Back soon")
-	a.underLoad(50, ":18024/cards", func() { a.run("up") })
+	a.underLoad(postcardsRate, ":18024/cards", func() { a.run("up") })
 	if got := a.page().Greeting; got != "Back soon" {
 		t.Errorf("after the update it greets with %q", got)
 	}
@@ -246,7 +249,7 @@ func TestTypicalAppLifecycle(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := a.ready("web")
-	a.underLoad(50, ":18024/cards", func() {
+	a.underLoad(postcardsRate, ":18024/cards", func() {
 		r := a.Try(a.dir, "up")
 		if r.Code != 6 || !strings.Contains(r.Err, `relation "letters" does not exist`) {
 			t.Errorf("up with a migration that fails ended with %d:\n%s%s", r.Code, r.Out, r.Err)

@@ -142,6 +142,7 @@ func TestAutoscaleOnEachSignal(t *testing.T) {
 // Open connections count as load and keep their replica running. The service scales to zero after
 // they close.
 func TestAutoscaleOnConnections(t *testing.T) {
+	variantOf(t, TestAutoscaleOnEachSignal)
 	t.Parallel()
 	file := strings.Replace(scaledApp(t, "{min: 0, max: 3, target: {connections: 2}, window: 1s, burst: 500ms, down: 1s, idle: 1s}"),
 		"    environment:", "    ports: [\"9000:8080\"]\n    environment:", 1)

@@ -109,6 +109,7 @@ func shop(t *testing.T, service string, replicas int) string {
 // On one node, the cart stays available without the agent, and survives a session store crash and a
 // power cut.
 func TestNoSessionIsLostOnOneNode(t *testing.T) {
+	variantOf(t, TestNoSessionIsLostWithItsNode)
 	a := deploy(t, started(t), shop(t, "web", 2))
 	a.waitReady("web", 2)
 	v := visit(a, "", "ada")

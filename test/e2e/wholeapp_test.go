@@ -177,6 +177,7 @@ func (o *orders) verify(c *customers) {
 // Celery pops a job and then records it as unacknowledged. A worker that dies between the two loses the job, on Redis too. Only
 // -freejobs exposes the workers to that.
 func TestAWholeAppSurvivesPowerCuts(t *testing.T) {
+	variantOf(t, TestDatabaseFailover)
 	o := deployOrders(t)
 	o.Eventually(time.Minute, "the app is safe, once its images are copied", func() error {
 		if r := o.Try(o.dir, "safety"); !strings.Contains(r.Err, "No single point of failure") {

@@ -34,7 +34,8 @@ type link struct {
 	port    string // at the hub
 }
 
-// Cluster boots n nodes, named n1, n2 and so on, on one segment. The caller starts the agents.
+// Cluster boots n nodes, named n1, n2 and so on, on one segment. The caller starts the agents. It waits while other tests
+// have a cluster for each core.
 func Cluster(t TB, n int) *Segment {
 	t.Helper()
 	return ClusterOn(t, netip.MustParsePrefix("192.168.77.0/24"), n)
@@ -43,6 +44,7 @@ func Cluster(t TB, n int) *Segment {
 // ClusterOn is like Cluster, with addresses from prefix.
 func ClusterOn(t TB, prefix netip.Prefix, n int) *Segment {
 	t.Helper()
+	reserveCore(t)
 	s := NewSegment(t, prefix)
 	for i := range n {
 		s.Attach(New(t, fmt.Sprintf("n%d", i+1)))

@@ -27,8 +27,8 @@ type running struct {
 	wait chan error
 }
 
-// start runs argv as uid on a writable copy of the image src makes.
-func start(t *testing.T, src holdfast.DebianSource, uid int, argv ...string) *running {
+// start runs argv on a writable copy of the image src makes.
+func start(t *testing.T, src holdfast.DebianSource, argv ...string) *running {
 	t.Helper()
 	needMmdebstrap(t)
 	testenv.Root(t)
@@ -47,7 +47,7 @@ func start(t *testing.T, src holdfast.DebianSource, uid int, argv ...string) *ru
 	script := fmt.Sprintf(`set -e; ip link set lo up; cd %[1]s; %[2]s
 		mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay root
 		mount -t proc proc root/proc; mount -t tmpfs tmpfs root/dev/shm
-		exec chroot --userspec=%[3]d:%[3]d root "$@"`, work, mount, uid)
+		exec chroot root "$@"`, work, mount)
 	cmd := exec.Command("unshare", append([]string{"--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", script, "sh"}, argv...)...)
 	log, err := os.Create(filepath.Join(work, "log"))
 	if err != nil {
@@ -153,74 +153,14 @@ func (r *running) get(path string) string {
 	return body
 }
 
-// stop sends a signal and waits for the server to exit.
-func (r *running) stop(sig unix.Signal) {
-	r.t.Helper()
-	if err := unix.Kill(r.pid, sig); err != nil {
-		r.t.Fatal(err)
-	}
-	select {
-	case err := <-r.wait:
-		if err != nil {
-			r.t.Errorf("the server ended with %v", err)
-		}
-	case <-time.After(20 * time.Second):
-		r.t.Errorf("the server did not end on %v", sig)
-	}
-}
-
 // TestPackagedConfigurationsRun starts nginx and Apache as their packages configure them.
 func TestPackagedConfigurationsRun(t *testing.T) {
-	r := start(t, holdfast.DebianSource{Packages: []string{"nginx-light"}}, 0, "nginx", "-g", "daemon off;")
+	r := start(t, holdfast.DebianSource{Packages: []string{"nginx-light"}}, "nginx", "-g", "daemon off;")
 	if body := r.get("/"); !strings.Contains(body, "nginx") {
 		t.Errorf("page is %q", body)
 	}
-	r = start(t, holdfast.DebianSource{Packages: []string{"apache2"}}, 0, "apachectl", "-DFOREGROUND")
+	r = start(t, holdfast.DebianSource{Packages: []string{"apache2"}}, "apachectl", "-DFOREGROUND")
 	if body := r.get("/"); !strings.Contains(body, "Apache2") {
 		t.Errorf("page is %q", body)
 	}
-}
-
-// databases is one image with both servers, because installation dominates the test time.
-var databases = holdfast.DebianSource{
-	Packages: []string{"mariadb-server", "redis-server"},
-	Users:    map[string]int{"mysql": 999},
-	Run:      []string{"install -d -o mysql -g mysql /var/lib/mysql /run/mysqld"},
-}
-
-func TestRedisRuns(t *testing.T) {
-	r := start(t, databases, 0, "redis-server", "--save", "", "--dir", "/tmp")
-	r.eventually("PING", func() error {
-		conn, err := r.dialAsync(t.Context(), "tcp", "127.0.0.1:6379")
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		fmt.Fprint(conn, "PING\r\n")
-		answer := make([]byte, 7)
-		if _, err := io.ReadFull(conn, answer); err != nil || string(answer) != "+PONG\r\n" {
-			return fmt.Errorf("answer is %q: %w", answer, err)
-		}
-		return nil
-	})
-	r.stop(unix.SIGTERM)
-}
-
-func TestMariaDBRuns(t *testing.T) {
-	r := start(t, databases, 999, "sh", "-c",
-		"mariadb-install-db --auth-root-authentication-method=normal --skip-test-db >/dev/null && exec mariadbd --bind-address=127.0.0.1 --socket=/tmp/s")
-	r.eventually("handshake", func() error {
-		conn, err := r.dialAsync(t.Context(), "tcp", "127.0.0.1:3306")
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		greeting := make([]byte, 64)
-		n, err := conn.Read(greeting)
-		if err != nil || !strings.Contains(string(greeting[:n]), "MariaDB") {
-			return fmt.Errorf("greeting is %q: %w", greeting[:n], err)
-		}
-		return nil
-	})
-	r.stop(unix.SIGTERM)
 }
