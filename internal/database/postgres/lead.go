@@ -42,9 +42,9 @@ type primary struct {
 	orders  database.Orders
 	monitor database.Monitor
 
-	replies map[string]string // the time of each synchronous standby's last reply, by its own clock
-	silent  int               // consecutive slow polls without a new reply
-	unheard map[[2]string]int // consecutive slow polls with the same reply, by a WAL sender's process ID and that reply's time
+	replies  map[string]string  // the time of each synchronous standby's last reply, by its own clock
+	silent   int                // consecutive slow polls without a new reply
+	silences map[string]silence // by the process ID of a WAL sender
 }
 
 func (p *primary) run(ctx context.Context) error {
@@ -124,7 +124,8 @@ type walSender struct {
 // senders returns the connected standbys, and the end of the flushed log after they were listed.
 func (p *primary) senders(ctx context.Context) (all []walSender, flushed uint64, _ error) {
 	rows, err := p.query(ctx, `SELECT application_name, sync_priority > 0, flush_lsn, replay_lsn, reply_time, pid,
-		ceil(extract(epoch FROM current_setting('wal_sender_timeout')::interval)) FROM pg_stat_replication`)
+		CASE WHEN state IN ('catchup', 'streaming') THEN ceil(extract(epoch FROM current_setting('wal_sender_timeout')::interval)) ELSE 0 END
+		FROM pg_stat_replication`)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -166,7 +167,7 @@ func (p *primary) watch(ctx context.Context, self identity) error {
 		}
 		if time.Since(lastSlow) >= driver.SlowPoll {
 			lastSlow = time.Now()
-			if err := errors.Join(p.checkIsolation(senders), p.checkSenders(senders), p.maintain(ctx)); err != nil {
+			if err := errors.Join(p.checkIsolation(senders), p.checkSenders(ctx, senders), p.maintain(ctx)); err != nil {
 				return err
 			}
 		}
@@ -207,25 +208,41 @@ func (p *primary) checkIsolation(senders []walSender) error {
 	return nil
 }
 
-// checkSenders fails a primary with a WAL sender that has long outlived its timeout. That process is stuck, and holds its standby's
-// replication slot. Killing it would restart the server.
-func (p *primary) checkSenders(senders []walSender) error {
-	before := p.unheard
-	p.unheard = map[[2]string]int{}
+// checkSenders terminates a WAL sender that has outlived its timeout, because it holds its standby's replication slot. If the process
+// does not exit, it is stuck, and the primary fails: killing it would restart the server.
+func (p *primary) checkSenders(ctx context.Context, senders []walSender) error {
+	before := p.silences
+	p.silences = map[string]silence{}
 	for _, s := range senders {
 		if s.timeout == 0 || s.replied == "" || !slices.Contains(p.orders.Members, s.node) {
 			continue
 		}
-		key := [2]string{s.pid, s.replied}
-		if p.unheard[key] = before[key] + 1; time.Duration(p.unheard[key])*driver.SlowPoll > s.timeout+senderGrace {
+		quiet := before[s.pid]
+		if quiet.replied != s.replied {
+			quiet = silence{replied: s.replied}
+		}
+		if quiet.length += driver.SlowPoll; quiet.length > s.timeout {
+			if _, err := p.query(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE pid = "+s.pid); err != nil {
+				return err
+			}
+			quiet.terminated += driver.SlowPoll
+		}
+		if p.silences[s.pid] = quiet; quiet.terminated > stuckAfter {
 			return driver.Fatal(fmt.Errorf("its WAL sender, process %s, is stuck", s.pid))
 		}
 	}
 	return nil
 }
 
-// senderGrace is how long a WAL sender may take to notice its timeout.
-const senderGrace = 10 * time.Second
+// silence is the time since a WAL sender's last reply. It is counted in polls, so that a pause of the whole machine does not add to it.
+type silence struct {
+	replied    string
+	length     time.Duration
+	terminated time.Duration // since the process was first told to exit
+}
+
+// stuckAfter is how long a WAL sender may take to exit.
+const stuckAfter = 10 * time.Second
 
 // maintain checks the disk, the settings, the postmaster and the managers' role, and releases the log that was retained for former members.
 func (p *primary) maintain(ctx context.Context) error {

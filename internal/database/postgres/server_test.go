@@ -308,17 +308,36 @@ func TestLastCopyWasPromotedByHand(t *testing.T) {
 	p.standby.awaitValue("SELECT sum(n) FROM t", "3")
 }
 
+// suspend stops the process that a view lists, until resume is called.
+func (m *member) suspend(view string) (resume func()) {
+	m.t.Helper()
+	text, err := m.try("SELECT pid FROM " + view)
+	m.check(err)
+	pid, err := strconv.Atoi(text)
+	m.check(err)
+	m.check(syscall.Kill(pid, syscall.SIGSTOP))
+	resume = sync.OnceFunc(func() { syscall.Kill(pid, syscall.SIGCONT) })
+	m.t.Cleanup(resume)
+	return resume
+}
+
 // A stopped WAL sender holds its standby's replication slot, so the standby cannot reconnect.
-func TestPrimaryFailsWithStuckWALSender(t *testing.T) {
+func TestPrimaryFailsOnlyWithStuckWALSender(t *testing.T) {
 	p := newPair(t)
 	p.primary.sql("ALTER SYSTEM SET wal_sender_timeout = '3s'", "SELECT pg_reload_conf()")
-	sender, err := p.primary.try("SELECT pid FROM pg_stat_replication")
-	p.primary.check(err)
-	pid, err := strconv.Atoi(sender)
-	p.primary.check(err)
-	p.primary.check(syscall.Kill(pid, syscall.SIGSTOP))
-	resume := sync.OnceFunc(func() { syscall.Kill(pid, syscall.SIGCONT) })
-	defer resume()
+
+	t.Log("the standby is silent, and its sender has no timeout")
+	p.primary.sql("ALTER ROLE holdfast_manager SET wal_sender_timeout = 0", "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_replication")
+	p.replicates(-1)
+	p.standby.await(holdfast.MemberStandby)
+	resume := p.standby.suspend("pg_stat_wal_receiver")
+	p.primary.awaitValue("SELECT count(*) FROM pg_stat_replication", "0")
+	resume()
+	p.replicates(0)
+	p.standby.await(holdfast.MemberStandby)
+
+	t.Log("the sender is stopped")
+	resume = p.primary.suspend("pg_stat_replication")
 	if st := p.primary.await(holdfast.MemberFailed); !strings.Contains(st.Detail, "WAL sender") {
 		t.Errorf("the primary failed with %q", st.Detail)
 	}
