@@ -105,7 +105,8 @@ func (r *Run) try(f func()) (err error) {
 	return nil
 }
 
-// use deducts steps from the budget.
+// use deducts steps from the budget. Costs are part of the log's format: a build that changes one may stop a script that another
+// build completed.
 func (r *Run) use(steps int) {
 	if r.steps -= steps; r.steps < 0 {
 		panic(ErrSteps)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -203,7 +204,7 @@ func TestResumedReplicaIsNotFlooded(t *testing.T) {
 	c := newCluster(t, "", 1, 2, 3)
 	var hung uint64
 	for hung == 0 {
-		must(t, c.groups[1], "SET", "a", "1")
+		must(t, c.groups[1], "SET", "other", "1")
 		hung = c.groups[1].Leader()
 	}
 	resume := hang(t, c.groups[hung])
@@ -222,10 +223,14 @@ func TestResumedReplicaIsNotFlooded(t *testing.T) {
 		}
 	}
 	c.mu.Unlock()
-	<-behind
+	select {
+	case <-behind:
+	case <-time.After(time.Minute):
+		t.Fatalf("the successor sent %d heartbeats", heartbeats.Load())
+	}
 	resume()
-	if got := must(t, c.groups[hung], "INCR", "a"); got == ":2\r\n" || appends.Load() > missed/2 {
-		t.Errorf("INCR is %q after %d messages with entries", got, appends.Load())
+	if got := must(t, c.groups[hung], "INCRBY", "a", "0"); got != ":2\r\n" || appends.Load() > missed/2 {
+		t.Errorf("the value is %q after %d messages with entries", got, appends.Load())
 	}
 }
 
