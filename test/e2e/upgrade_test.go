@@ -139,7 +139,6 @@ func TestAClusterIsUpgraded(t *testing.T) {
 // A node detects a build whose agent starts but whose gateway does not. It rolls back, and no
 // request fails.
 func TestFailedUpgradeRollsBack(t *testing.T) {
-	variantOf(t, TestAClusterIsUpgraded)
 	t.Parallel()
 	dir := t.TempDir()
 	fault, overlay := filepath.Join(dir, "fault.go"), filepath.Join(dir, "overlay.json")
