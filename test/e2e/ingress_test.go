@@ -147,7 +147,8 @@ func TestIngress(t *testing.T) {
 		began := time.Now()
 		awaitAllReplicas(a, damaged)
 		t.Logf("traffic between nodes resumed after %.1f s", time.Since(began).Seconds())
-		awaitResponse(client, floatingIP, "80", "/", "200 OK")
+		serves()
+		awaitResponse(client, fmt.Sprintf("fd77::%d", slices.Index(nodes, damaged)+1), "80", "/", "200 OK")
 	}
 	s.BreakContainerNetwork(damaged)
 	a.Eventually(time.Minute, "the node blames itself", func() error {

@@ -37,6 +37,12 @@ func (n *Node) reconfigure(script string) {
 			fmt.Sprintf("ip address replace %s dev %s", l.addr, l.device),
 			fmt.Sprintf("ip route replace %s dev %s proto kernel src %s", l.addr.Masked(), l.device, l.addr.Addr()))
 	}
+	// A link that goes down loses its IPv6 addresses. Single addresses are floating IPs, which the agent restores.
+	for line := range strings.Lines(n.Output("ip", "-6", "-o", "address", "show", "dev", "eth0", "scope", "global")) {
+		if f := strings.Fields(line); len(f) > 3 && !strings.HasSuffix(f[3], "/128") {
+			lines = append(lines, "ip address replace "+f[3]+" dev eth0 nodad")
+		}
+	}
 	for route := range strings.Lines(n.Output("ip", "-4", "route", "show", "proto", "boot", "scope", "global")) {
 		lines = append(lines, "ip route replace "+route)
 	}
