@@ -76,7 +76,6 @@ func (d *process) serve(ctx context.Context) error {
 		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.peer.Warnings, &d.peer.Health) }, restored)
 	})
 	d.peer.Start(ctx, group, d.heartbeat.Holds)
-	d.peer.CheckSelf(ctx, group, d.paths)
 	if engine == nil {
 		group.Go(func() error {
 			return recovery.KeepOutline(ctx, d.cfg.membership(d.node.ID).ClusterDir(), d.state, d.node.ID, d.cfg.Log)
@@ -133,6 +132,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return sessions.Run(ctx) })
 	parent := subprocess.NewWatchdog("supervisor", d.ensureSupervisor, d.cfg.Log)
 	group.Go(func() error { return parent.Run(ctx) })
+	d.peer.CheckSelf(ctx, group, d.paths, parent.Problem, gateway.Problem, sessions.Problem)
 	group.Go(func() error { return d.images.ServeRegistry(ctx, d.cfg.Registry, &d.peer.Warnings) })
 	group.Go(func() error { return d.images.CollectGarbage(ctx, d.cfg.DataDir) })
 	group.Go(func() error { return d.images.Replicate(ctx) })

@@ -89,6 +89,7 @@ func TestNoSessionIsLostUnderFaults(t *testing.T) {
 	}
 	cancel()
 	clients.Wait()
+	e.status.forgetClients()
 	e.checkAll(t)
 	if slices.Sort(gaps); len(gaps) > 0 {
 		t.Logf("writes waited for, when the node that led was hit (%d times): median %s, longest %s", len(gaps),

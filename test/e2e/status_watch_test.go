@@ -52,6 +52,14 @@ func (w *statusWatch) served(client string) {
 	w.count[client]++
 }
 
+// forgetClients must be called once the clients have stopped, if the test goes on.
+func (w *statusWatch) forgetClients() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	clear(w.green)
+	clear(w.count)
+}
+
 // addGreen counts d against all clients, and returns those that have just exceeded greenOutage.
 func (w *statusWatch) addGreen(d time.Duration) (unserved []string) {
 	w.mu.Lock()

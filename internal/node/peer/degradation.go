@@ -61,9 +61,9 @@ type check struct {
 	severe  bool
 }
 
-// CheckSelf adds to group the loops that check the node's disks, and that report the node as degraded while a disk or its network
-// does not work. They also report the nodes that it cannot reach.
-func (p *Peer) CheckSelf(ctx context.Context, group *errgroup.Group, paths Paths) {
+// CheckSelf adds to group the loops that check the node's disks, and that report the node as degraded while a disk, its network
+// or one of its processes does not work. They also report the nodes that it cannot reach. Each of processes returns a problem, or "".
+func (p *Peer) CheckSelf(ctx context.Context, group *errgroup.Group, paths Paths, processes ...func() string) {
 	data := p.Cluster.Config().DataDir
 	var checks []check
 	disk := func(d *health.Disk, severe bool) {
@@ -79,6 +79,9 @@ func (p *Peer) CheckSelf(ctx context.Context, group *errgroup.Group, paths Paths
 		disk(&health.Disk{Dir: filepath.Join(data, dir), Parent: data}, false)
 	}
 	checks = append(checks, check{func() (string, bool) { return p.leaderProblem(paths), true }, false})
+	for _, problem := range processes {
+		checks = append(checks, check{func() (string, bool) { return problem(), true }, false})
+	}
 	group.Go(func() error { p.reportDegradation(ctx, checks, paths); return nil })
 }
 

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -136,4 +137,27 @@ func TestAProcessThatHangsIsReplaced(t *testing.T) {
 	if err := <-ended; fmt.Sprint(err) != "signal: killed" {
 		t.Errorf("it ended with %v", err)
 	}
+}
+
+func TestWatchdogReportsAProcessUntilItWorks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		results := make(chan error)
+		k := NewWatchdog("gateway", func(context.Context) (int, error) { return 0, <-results }, slog.New(slog.DiscardHandler))
+		go k.Run(t.Context())
+		want := func(when string, problem bool) {
+			t.Helper()
+			if synctest.Wait(); (k.Problem() != "") != problem {
+				t.Errorf("%s, the problem is %q", when, k.Problem())
+			}
+		}
+		time.Sleep(reportAfter / 2)
+		want("while it is slow", false)
+		time.Sleep(reportAfter)
+		want("while it hangs", true)
+		results <- errors.New("it exited during startup")
+		want("after a failed start", true)
+		close(results)
+		time.Sleep(2 * reportAfter)
+		want("while it works", false)
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -18,6 +19,7 @@ type Watchdog struct {
 	every  time.Duration
 	tried  chan struct{} // closed after the first call of ensure
 	log    *slog.Logger
+	down   atomic.Int64 // nanoseconds since ensure last succeeded
 	// Review, if set, receives the result of each call of ensure, which is then not logged.
 	Review func(context.Context, error)
 }
@@ -31,6 +33,11 @@ func NewWatchdog(what string, ensure func(context.Context) (pid int, err error),
 func (k *Watchdog) Run(ctx context.Context) error {
 	ticker := time.NewTicker(k.every)
 	defer ticker.Stop()
+	go func() { // time is counted in steps, so that a pause of the agent does not count against the process
+		for pause.For(ctx, checkEvery) == nil {
+			k.down.Add(int64(checkEvery))
+		}
+	}()
 	var kept exitWatch
 	failing := false
 	for first := true; ; first = false {
@@ -42,7 +49,9 @@ func (k *Watchdog) Run(ctx context.Context) error {
 		case err != nil && !failing:
 			k.log.Error("keep process running", "process", k.name, "err", err)
 		}
-		failing = err != nil
+		if failing = err != nil; !failing {
+			k.down.Store(0)
+		}
 		if first {
 			close(k.tried)
 		}
@@ -54,6 +63,17 @@ func (k *Watchdog) Run(ctx context.Context) error {
 		case <-ticker.C:
 		}
 	}
+}
+
+// reportAfter is how long a process may hang, start or fail to start before that is a problem.
+const reportAfter = 10 * time.Second
+
+// Problem says that the process has not worked for 10 s, or returns "". It does not block.
+func (k *Watchdog) Problem() string {
+	if time.Duration(k.down.Load()) < reportAfter {
+		return ""
+	}
+	return "its " + k.name + " does not respond"
 }
 
 // exitWatch waits for one process to exit.
