@@ -72,6 +72,8 @@ type Volume struct {
 	External   bool              `json:"external,omitempty"`
 	Labels     map[string]string `json:"labels,omitempty"`
 	Snapshots  *SnapshotPolicy   `json:"snapshots,omitempty"` // nil: manual snapshots only
+
+	Replication *Replication `json:"replication,omitempty"` // nil: the volume is on one node
 }
 
 // Remote reports whether the volume is on a file server (NFS or SMB) instead of a node's local
@@ -193,6 +195,17 @@ const (
 	VolumeMoveFailed  EventType = "volume.move-failed"
 	VolumeSetAside    EventType = "volume.set-aside"
 	VolumeDeleting    EventType = "volume.deleting" // on Kubernetes, someone has deleted a claim that is in use
+
+	// The events of a replicated volume mean the same as those of a database.
+	VolumeFailover    EventType = "volume.failover-started"
+	VolumePromoted    EventType = "volume.promoted"
+	VolumeOpened      EventType = "volume.opened"
+	VolumeUnavailable EventType = "volume.closed"
+	VolumeBlocked     EventType = "volume.blocked"
+	VolumeProtected   EventType = "volume.protected"
+	VolumeUnprotected EventType = "volume.unprotected"
+	VolumeCopyAdded   EventType = "volume.copy-added"
+	VolumeCopyRemoved EventType = "volume.copy-removed"
 
 	DatabaseFailover      EventType = "database.failover-started"
 	DatabaseSwitchover    EventType = "database.switchover-started"

@@ -33,6 +33,9 @@ func EngineOf(name string) DatabaseEngine {
 
 // Position formats p as the engine's users know it.
 func (e DatabaseEngine) Position(p DatabasePosition) string {
+	if e == BlockEngine {
+		return fmt.Sprintf("generation %d on timeline %d", p.Offset, p.Timeline)
+	}
 	if e == MariaDB || e == MySQL {
 		return fmt.Sprintf("transaction %d on timeline %d", p.Offset, p.Timeline)
 	}
@@ -238,7 +241,7 @@ func (d *Database) Serves(replica string) bool { return d.Open && d.Replica == r
 // DatabasePosition is the end of a member's transaction log.
 type DatabasePosition struct {
 	Timeline uint32 `json:"timeline"`
-	Offset   uint64 `json:"offset"` // PostgreSQL's LSN, or a number of transactions
+	Offset   uint64 `json:"offset"` // PostgreSQL's LSN, a number of transactions, or a volume's generation
 }
 
 // Compare orders positions by timeline, then by offset.

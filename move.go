@@ -14,9 +14,21 @@ const (
 	MoveFailed    MovePhase = "failed"
 )
 
+// MoveKind says how a Move gets the data to its new place.
+type MoveKind string
+
+// Kinds of move. In the two conversions, From equals To.
+const (
+	MoveFiles        MoveKind = ""              // the files of local volumes are sent to another node
+	MoveSwitchover   MoveKind = "switchover"    // a standby copy of replicated volumes becomes the primary
+	MoveToReplicated MoveKind = "to-replicated" // local volumes are converted to replicated ones
+	MoveToLocal      MoveKind = "to-local"      // the reverse
+)
+
 // Move moves named volumes to another node, together with the services that use them. The record is kept for a while after it ends.
 type Move struct {
 	ID      string    `json:"id"`
+	Kind    MoveKind  `json:"kind,omitempty"`
 	Volumes []string  `json:"volumes"` // sorted; those that one service needs together
 	From    string    `json:"from"`    // node ID
 	To      string    `json:"to"`      // node ID

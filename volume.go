@@ -37,6 +37,8 @@ type VolumeBinding struct {
 	// of ID once the directory has content.
 	Device   string `json:"device,omitempty"`
 	DeviceID string `json:"deviceId,omitempty"`
+	// Replicated means that the data is in the copies of a ReplicatedVolume. Node then follows their primary.
+	Replicated bool `json:"replicated,omitempty"`
 	// Missing is set by Node while the volume is not on its disk.
 	Missing bool `json:"missing,omitempty"`
 }
@@ -77,8 +79,6 @@ type SnapshotPolicy struct {
 	// MaxPause limits how long a snapshot freezes the containers that use the volume. Zero means 10
 	// s.
 	MaxPause Duration `json:"maxPause,omitempty"`
-	// Failover, if not zero, lets the planner recover the volume from a copy that is at most this old when its node dies.
-	Failover Duration `json:"failover,omitempty"`
 }
 
 // LineageLabel marks anonymous volumes that outlive their replica. See Replica.Lineage.

@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/minetest/compose.yaml    then connect to port 30000 of any node
 #   holdfast node drain NODE    moves the world once its players have left, and loses nothing
-#   holdfast safety             shows what a dead node would cost
+#   holdfast safety             shows whether the world would survive a dead node
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: minetest
 services:
@@ -25,4 +25,4 @@ configs:
 volumes:
   world:
     x-holdfast:
-      snapshots: {every: 10s, keep: 6, copies: 1, failover: 30s}
+      replicas: 3

@@ -15,6 +15,9 @@ const DefaultListen = ":7443"
 // SessionPortOffset is added to a node's cluster port to get the port at which its session store serves other nodes.
 const SessionPortOffset = 3
 
+// StoragePortOffset is added to a node's cluster port to get the port at which it receives the writes of replicated volumes.
+const StoragePortOffset = 4
+
 // Advertised returns the address at which other nodes reach this one: --advertise, the address of
 // --listen, or the machine's source address towards --join.
 func Advertised(listen, advertise, join string) (netip.AddrPort, error) {

@@ -72,7 +72,9 @@ func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.
 	p.Copies, _ = s.number("copies", 0, validate.MaxCopies)
 	p.Upload = s.flag("upload")
 	p.MaxPause = s.duration("max_pause", 0, false)
-	p.Failover = s.duration("failover", 0, false)
+	if _, ok := s.get("failover"); ok {
+		e.bad(s.at("failover"), "was removed: set x-holdfast: {replicas: 3} on the volume, which fails over without losing data")
+	}
 	s.done()
 	return p
 }

@@ -217,9 +217,6 @@ func (w *serviceReconciler) pinned(spec *holdfast.Spec) bool {
 	if spec.Kind != holdfast.Stateful || spec.Mode == holdfast.Job {
 		return false
 	}
-	if _, _, failsOver := FailoverVolume(w.snap, w.svc.App, spec); failsOver {
-		return false
-	}
 	local := localData(w.snap, w.svc.App, spec)
 	if spec.Mode == holdfast.Global || len(local.Volumes)+len(local.Anonymous) > 0 || slices.ContainsFunc(local.Paths, writable) {
 		return true

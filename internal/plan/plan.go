@@ -38,7 +38,6 @@ type planner struct {
 	view         *view                        // built lazily
 	created      []created
 	waits        map[string]bool // blocked apps, which changes to other apps may unblock
-	failedOver   map[string]bool // volumes that this plan fails over
 	unsettled    bool            // there are actions that belong to no app
 	actions      []Action
 	next         time.Time
@@ -68,7 +67,6 @@ func newPlanner(snap *store.Snapshot, now time.Time, random *rand.Rand) *planner
 		snap: snap, now: now, random: random, delegates: snap.OnKubernetes(), replicas: make(map[string][]*replica),
 		nodeStatuses: make(map[string]*holdfast.NodeStatus), nodeInfos: make(map[string]nodeInfo),
 		releases: make(map[releaseID]*holdfast.Release), domains: make(map[string]map[string]bool), waits: make(map[string]bool),
-		failedOver: make(map[string]bool),
 	}
 }
 

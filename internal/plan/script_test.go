@@ -65,10 +65,9 @@ func run(t *testing.T, script string) string {
 
 type scripted struct {
 	*world
-	specs  map[string]holdfast.Spec
-	order  []string
-	paths  map[string]holdfast.PathState // by node and path
-	policy *holdfast.SnapshotPolicy      // of all volumes
+	specs map[string]holdfast.Spec
+	order []string
+	paths map[string]holdfast.PathState // by node and path
 }
 
 // do runs one command and returns what it prints.
@@ -189,8 +188,6 @@ func (s *scripted) do(command string) string {
 		})
 	case "deadlines":
 		return s.deadlines()
-	case "failover": // accepted loss, for the volumes of the next deploy
-		s.policy = &holdfast.SnapshotPolicy{Every: *s.span("1s"), Keep: 2, Copies: 1, Failover: *s.span(args[0])}
 	case "created": // the nodes report the identities of their volumes
 		for _, h := range s.snap().VolumeBindings.All("") {
 			seen := *h
@@ -406,7 +403,7 @@ func (s *scripted) sendDeploy(args []string) ([]plan.Action, error) {
 				volumes[holdfast.SlotVolume(m.Source, slot)] = holdfast.Volume{Name: fmt.Sprintf("shop_%s-%d", m.Source, slot)}
 			}
 			if m.Type == "volume" && !m.PerSlot {
-				volumes[m.Source] = holdfast.Volume{Name: "shop_" + m.Source, Snapshots: s.policy}
+				volumes[m.Source] = holdfast.Volume{Name: "shop_" + m.Source}
 			}
 		}
 	}

@@ -78,7 +78,6 @@ func (w *serviceReconciler) plan() {
 		w.updateBackoff()
 		return
 	}
-	w.failOverVolume()
 	w.reconcileFleet()
 	w.fillSlots()
 	w.surplus()

@@ -62,8 +62,9 @@ var allowList = map[reflect.Type]fieldRules{
 
 	reflect.TypeFor[holdfast.Deployment]():     open("Name Services Networks Volumes Files Others RemoveOrphans ForceRecreate RenewVolumes NoRecreate NoStart Grace"),
 	reflect.TypeFor[holdfast.Network]():        open("Name Driver Internal Subnet External Labels Encrypted"),
-	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots").admin("DriverOpts", "driver_opts"),
-	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause Failover").admin("Upload", "snapshots.upload"),
+	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots Replication").admin("DriverOpts", "driver_opts"),
+	reflect.TypeFor[holdfast.Replication]():    open("Replicas Size Durability"),
+	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause").admin("Upload", "snapshots.upload"),
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 
 	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Fleet Image Static PullPolicy Isolation Process Security Resources

@@ -32,6 +32,7 @@ type NodeView struct {
 var publicTables = []string{
 	serviceKind, replicaKind, statusKind, drainKind, occupancyKind, nodeKind, nodeStatusKind, livenessKind, sealedKind, principalKind, ingressKind,
 	rotationKind, keyspaceKind, incarnationsKind, ownerKind, bindingKind, backupKind, moveKind, healthKind, leaderKind, markKind,
+	replicatedKind, copyKind,
 }
 
 // Range implements KV.

@@ -82,16 +82,21 @@ func (v NodeView) checkWrite(snap *Snapshot, op Op, was Entry) error {
 		_, node, _ := strings.Cut(key, "/")
 		b, put := record.(*holdfast.Backup)
 		ok = node == v.Node && (!put || b.Node == node && v.Backup(snap, b))
+	case copyKind:
+		if ok = strings.HasSuffix(key, "/"+v.Node); ok && record != nil {
+			rv, known := snap.ReplicatedVolumes.Get(strings.TrimSuffix(key, "/"+v.Node))
+			ok = known && rv.Member(v.Node) != nil && len(op.Value) <= maxLogEntry
+		}
 	case incarnationsKind: // a demoted member may lead a group until it has handed it over
 		ok = record != nil && decoded[holdfast.Incarnations](was).ByNode[v.Node] != 0
 	case bindingKind: // the node may delete or report on the binding of its own volume
 		h := decoded[holdfast.VolumeBinding](was)
 		next, put := record.(*holdfast.VolumeBinding)
-		ok = h.Node == v.Node && (!put || isReportOn(h, *next))
+		ok = h.Node == v.Node && !h.Replicated && (!put || isReportOn(h, *next))
 	case moveKind: // the receiving node may report
 		m := decoded[holdfast.Move](was)
 		next, put := record.(*holdfast.Move)
-		ok = put && m.To == v.Node && m.Active() && isMoveReport(m, *next)
+		ok = put && m.To == v.Node && m.Kind == holdfast.MoveFiles && m.Active() && isMoveReport(m, *next)
 	default:
 		ok = promoted && v.Gateway(op.Key)
 	}

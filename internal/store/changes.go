@@ -18,6 +18,9 @@ const (
 	Databases       = databaseKind
 	Files           = fileKind
 	Principals      = principalKind
+
+	ReplicatedVolumes = replicatedKind
+	VolumeCopies      = copyKind
 )
 
 // Change identifies a key whose value may have changed.

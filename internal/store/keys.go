@@ -36,6 +36,8 @@ const (
 	bindingKind      = "bindings"
 	backupKind       = "backups"
 	moveKind         = "moves"
+	replicatedKind   = "replicatedvolumes"
+	copyKind         = "volumecopies"
 	allocationKind   = "allocations"
 	databaseKind     = "databases"
 	healthKind       = "health"
@@ -134,6 +136,10 @@ func keyOf(record any) (kind, key string) {
 		return ownerKind, v.Volume
 	case *holdfast.Allocation:
 		return allocationKind, AllocationKey(v.App, v.ID)
+	case *holdfast.ReplicatedVolume:
+		return replicatedKind, v.Volume + "/" + v.ID
+	case *holdfast.VolumeCopy:
+		return copyKind, v.Volume + "/" + v.ID + "/" + v.Node
 	case *holdfast.Move:
 		return moveKind, v.ID
 	case *holdfast.VolumeBinding:

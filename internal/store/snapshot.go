@@ -41,6 +41,9 @@ type Snapshot struct {
 	Secrets        Table[holdfast.Secret]        // key: SecretKey; empty on workers
 	Webhooks       Table[holdfast.Webhook]       // key: name; empty on workers
 
+	ReplicatedVolumes Table[holdfast.ReplicatedVolume] // key: name of the volume/id; see Snapshot.ReplicatedVolume
+	VolumeCopies      Table[holdfast.VolumeCopy]       // key: name of the volume/id/node id
+
 	leaders Table[leader] // key: election name
 	marks   Table[mark]   // key: name
 
@@ -290,6 +293,30 @@ func (s *Snapshot) BindingOn(volume, node string) holdfast.VolumeBinding {
 		home = *h
 	}
 	return home
+}
+
+// ReplicatedVolume returns the replication state of a volume, or nil if it has none that is not Removed.
+func (s *Snapshot) ReplicatedVolume(volume string) *holdfast.ReplicatedVolume {
+	for _, rv := range s.ReplicatedVolumes.All(volume + "/") {
+		if !rv.Removed {
+			return rv
+		}
+	}
+	return nil
+}
+
+// IsReplicated reports whether services use a volume's replicated copies, and not a local directory.
+func (s *Snapshot) IsReplicated(volume string) bool {
+	h, ok := s.VolumeBindings.Get(volume)
+	return ok && h.Replicated
+}
+
+// CopyOn returns a node's last report on its copy of rv, or the zero value.
+func (s *Snapshot) CopyOn(rv *holdfast.ReplicatedVolume, node string) holdfast.VolumeCopy {
+	if c, ok := s.VolumeCopies.Get(rv.Volume + "/" + rv.ID + "/" + node); ok {
+		return *c
+	}
+	return holdfast.VolumeCopy{}
 }
 
 // MoveOf returns the active move of a volume, or nil.

@@ -22,6 +22,8 @@ var tables = map[string]table{
 	occupancyKind:    tableAt(func(s *Snapshot) *Table[holdfast.Occupancy] { return &s.Occupancies }),
 	allocationKind:   tableAt(func(s *Snapshot) *Table[holdfast.Allocation] { return &s.Allocations }),
 	moveKind:         tableAt(func(s *Snapshot) *Table[holdfast.Move] { return &s.Moves }),
+	replicatedKind:   tableAt(func(s *Snapshot) *Table[holdfast.ReplicatedVolume] { return &s.ReplicatedVolumes }),
+	copyKind:         tableAt(func(s *Snapshot) *Table[holdfast.VolumeCopy] { return &s.VolumeCopies }),
 	nodeKind:         tableAt(func(s *Snapshot) *Table[holdfast.Node] { return &s.Nodes }),
 	nodeStatusKind:   tableAt(func(s *Snapshot) *Table[holdfast.NodeStatus] { return &s.NodeStatuses }),
 	livenessKind:     tableAt(func(s *Snapshot) *Table[holdfast.LivenessReport] { return &s.LivenessReports }),

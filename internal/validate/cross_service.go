@@ -97,25 +97,6 @@ func Copies(at At, key string, volumes map[string]holdfast.Volume, services []ho
 		if s.Mode == holdfast.Global && slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source == key }) {
 			at.Key("x-holdfast", "snapshots", "copies").bad("must be omitted: service %s is global, so each node has its own volume with this name", s.Name)
 		}
-		if v.Snapshots.Failover > 0 {
-			failover(at.Key("x-holdfast", "snapshots", "failover"), key, s, volumes)
-		}
-	}
-}
-
-// failover rejects automatic failover of the volume key if s could not follow it safely.
-func failover(at At, key string, s *holdfast.Spec, volumes map[string]holdfast.Volume) {
-	mounts := func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source == key }
-	if s.Mode == holdfast.Job || !slices.ContainsFunc(s.Mounts, mounts) {
-		return
-	}
-	switch local := s.LocalData(volumes); {
-	case s.Database != nil:
-		at.bad("must be omitted: service %s is a replicated database, which fails over by itself", s.Name)
-	case len(local.Volumes)+len(local.Paths)+len(local.Anonymous) > 1:
-		at.bad("service %s also has other data on its node, which could not fail over with this volume: keep all of it in one volume", s.Name)
-	case s.Kind != holdfast.Stateful && slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool { return mounts(m) && !m.ReadOnly }):
-		at.bad("service %s writes to it but is stateless, so nothing would stop it on a node that is cut off: declare it stateful", s.Name)
 	}
 }
 

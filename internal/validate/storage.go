@@ -162,10 +162,6 @@ func snapshots(at At, v holdfast.Volume) {
 	between(at.Key("keep"), p.Keep, 1, MaxSnapshots)
 	between(at.Key("copies"), p.Copies, 0, MaxCopies)
 	at.Key("max_pause").Duration(p.MaxPause)
-	at.Key("failover").Duration(p.Failover)
-	if p.Failover > 0 && (p.Copies == 0 || p.Keep < 2 || !every || p.Failover < 2*p.Every) {
-		at.Key("failover").bad("needs recent copies: set every to at most half of it, copies to at least 1, and keep to at least 2")
-	}
 	switch {
 	case every == timed:
 		at.bad("needs one of every, such as 15m, and cron, such as \"0 3 * * *\"")
@@ -195,13 +191,5 @@ func slotVolumes(at At, s *holdfast.Spec, volumes map[string]holdfast.Volume) {
 		at.cannot("a volume for each slot needs a replicated service that is not a fleet or a managed database: remove {{.Task.Slot}} from its name")
 	case slots < max(s.Replicas, 1):
 		at.bad("only %d slots have a volume: set deploy.replicas in the Compose file", slots)
-	}
-	for _, m := range s.Mounts {
-		for _, key := range m.VolumeKeys(volumes) {
-			if p := volumes[key].Snapshots; m.PerSlot && p != nil && p.Failover > 0 {
-				at.cannot("a volume for each slot cannot fail over: remove snapshots.failover from volume %s", m.Source)
-				break
-			}
-		}
 	}
 }

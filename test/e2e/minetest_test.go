@@ -10,7 +10,6 @@ import (
 	"math/big"
 	"net"
 	"net/netip"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -28,8 +27,7 @@ func TestGamesMinetestKeepsItsWorld(t *testing.T) {
 	first := a.hostOf("server", nodes)
 	a.Node = nodes[(slices.Index(nodes, first)+1)%3]
 	join := func() *miner { return joinMinetest(home, netip.AddrPortFrom(a.Address(), 30000)) }
-	ballast := filepath.Join(first.DataDir(), "volumes/minetest_world/_data/ballast")
-	first.Output("dd", "if=/dev/urandom", "of="+ballast, "bs=1M", fmt.Sprint("count=", *worldMiB), "status=none")
+	a.run("exec", "-T", "server", "dd", "if=/dev/urandom", "of=/data/ballast", "bs=1M", fmt.Sprint("count=", *worldMiB), "conv=fsync")
 
 	p := join()
 	p.collect()
@@ -54,8 +52,8 @@ func TestGamesMinetestKeepsItsWorld(t *testing.T) {
 	}
 	a.run("node", "undrain", first.Name)
 
-	// The server saves every 5 s, and the example accepts the loss of 30 s.
-	const bound = 35 * time.Second
+	// The server saves every 5 s, and the volume loses nothing that was saved. A save itself takes time.
+	const bound = 8 * time.Second
 	collected := map[int]time.Time{}
 	for began := time.Now(); time.Since(began) < bound+10*time.Second; time.Sleep(500 * time.Millisecond) { // the player's pace
 		p.collect()

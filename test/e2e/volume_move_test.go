@@ -4,11 +4,8 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
-	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -19,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var worldMiB = flag.Int("world", 16, "size of the file that TestAVolumeMovesAndFailsOver moves, in MiB")
+var worldMiB = flag.Int("world", 16, "size of the file that TestAVolumeMoves moves, in MiB")
 
 func notesApp(t *testing.T, policy string) string {
 	return fmt.Sprintf(`name: shop
@@ -97,7 +94,7 @@ func (a app) hostOf(service string, nodes []*netlab.Node) *netlab.Node {
 	return nil
 }
 
-func TestAVolumeMovesAndFailsOver(t *testing.T) {
+func TestAVolumeMoves(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	s.StartAgents()
@@ -123,40 +120,6 @@ func TestAVolumeMovesAndFailsOver(t *testing.T) {
 		t.Fatalf("drain exits with %d; the volume is on %s, and lacks %d notes or has another world", r.Code, home().Name, len(notes.lost(a)))
 	}
 	t.Logf("a drain with %d MiB lost 0 of %d notes; the longest gap was %v", *worldMiB, len(notes.acked), notes.gap)
-	a.run("node", "undrain", first.Name)
-
-	const maxLoss = 30 * time.Second
-	if err := os.Remove(world()); err != nil {
-		t.Fatal(err)
-	}
-	a.write(notesApp(t, fmt.Sprintf("x-holdfast: {snapshots: {every: 2s, keep: 2, copies: 1, failover: %v}}", maxLoss)))
-	a.run("up")
-	a.run("restart", "notes")
-	victim := home()
-	a.Node = s.Nodes[(slices.Index(s.Nodes, victim)+1)%3]
-	notes, stop = writeNotes(a.Node)
-	notes.progress(a)
-	a.becomes("safety predicts the failover", "true", func() (string, error) {
-		return fmt.Sprint(strings.Contains(a.run("safety"), "never more than 30s")), nil
-	})
-	early := time.Now() // notes from before this must survive, once a later snapshot has been copied
-	a.becomes("a newer snapshot is copied", "true", func() (string, error) {
-		age := regexp.MustCompile(`the last (\d+)s of writes`).FindStringSubmatch(a.run("safety"))
-		if age == nil {
-			return "no failover", nil
-		}
-		seconds, err := strconv.Atoi(age[1])
-		return fmt.Sprint(time.Since(early) > time.Duration(seconds+2)*time.Second), err
-	})
-	victim.PowerOff()
-	a.Eventually(time.Minute, "the service fails over", func() error { _, err := a.get("/note"); return err })
-	notes.progress(a)
-	stop()
-	lost := notes.lost(a)
-	t.Logf("a power cut lost %d of %d notes; the longest gap was %v", len(lost), len(notes.acked), notes.gap)
-	if slices.ContainsFunc(lost, early.After) || len(strings.Fields(a.mustGet("/note"))) <= len(notes.acked)-len(lost) {
-		t.Errorf("notes from before the copy are lost: %v", lost)
-	}
 }
 
 // Each fault hits each end of a move in each phase. The move may fail, but no acknowledged note is lost.

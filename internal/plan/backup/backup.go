@@ -73,13 +73,11 @@ func Reason(p *holdfast.SnapshotPolicy) string {
 	return cmp.Or("at "+p.Cron+" "+p.Timezone, p.Cron)
 }
 
-// Holders returns the nodes that should store copies of d's snapshots. It prefers nodes that can run
-// the virtual machines that fail over with it, then nodes that already have a copy, then nodes outside
-// the volume's zone, and breaks ties by a stable hash. It excludes dead and drained nodes.
+// Holders returns the nodes that should store copies of d's snapshots. It prefers nodes that already have a copy, then nodes
+// outside the volume's zone, and breaks ties by a stable hash. It excludes dead and drained nodes.
 func Holders(snap *store.Snapshot, d Job) []string {
 	type candidate struct {
 		node     string
-		noVM     bool // cannot run a virtual machine that fails over with the volume
 		none     bool // has no copy yet
 		near     bool // in the same zone as the volume
 		shuffled [sha256.Size]byte
@@ -95,37 +93,24 @@ func Holders(snap *store.Snapshot, d Job) []string {
 		return nil
 	}
 	var all []candidate
-	needsVM := failsOverWithVM(snap, d)
-	for id, n := range snap.Nodes.All("") {
+	for id := range snap.Nodes.All("") {
 		if st := snap.NodeStatus(id); id == d.Binding.Node || st.Dead() || st.Drained {
 			continue
 		}
 		b, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, id))
 		all = append(all, candidate{
-			node: id, noVM: needsVM && n.VM == "", none: !ok || b.Snapshot == "", near: zone(id) == zone(d.Binding.Node),
+			node: id, none: !ok || b.Snapshot == "", near: zone(id) == zone(d.Binding.Node),
 			shuffled: sha256.Sum256([]byte(d.Volume.Name + "/" + id)),
 		})
 	}
 	slices.SortFunc(all, func(a, b candidate) int {
-		return cmp.Or(place.FalseFirst(a.noVM, b.noVM), place.FalseFirst(a.none, b.none), place.FalseFirst(a.near, b.near), slices.Compare(a.shuffled[:], b.shuffled[:]))
+		return cmp.Or(place.FalseFirst(a.none, b.none), place.FalseFirst(a.near, b.near), slices.Compare(a.shuffled[:], b.shuffled[:]))
 	})
 	var out []string
 	for _, c := range all[:min(len(all), d.Volume.Snapshots.Copies)] {
 		out = append(out, c.node)
 	}
 	return out
-}
-
-// failsOverWithVM reports whether a service of virtual machines follows d's volume when it fails over.
-func failsOverWithVM(snap *store.Snapshot, d Job) bool {
-	for _, svc := range snap.Services.All(d.App + "/") {
-		if rel, ok := snap.ReleaseOf(svc); ok && rel.Spec.Isolation == holdfast.IsolationVM {
-			if volume, _, _ := plan.FailoverVolume(snap, d.App, &rel.Spec); volume == d.Volume.Name {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // Keeps reports whether node should keep snapshots of d. That is the case for the volume's node,

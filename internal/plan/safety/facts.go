@@ -33,7 +33,6 @@ type facts struct {
 	volumes  []string           // its local named volumes
 	onlyCopy []string           // local data that no other node has
 	copies   []*holdfast.Backup // the newest backup of each remaining local volume
-	failover *volumeFailover    // nil unless its volume has automatic failover
 	missing  []missingVolume
 	intact   int // ready replicas that lack no volume
 
@@ -50,33 +49,6 @@ type facts struct {
 	sessionsInMemory bool
 }
 
-// volumeFailover is the state of a volume with automatic failover.
-type volumeFailover struct {
-	volume  string
-	maxLoss time.Duration
-	copy    *holdfast.Backup // that a failover would use
-	blocked string           // what must be done before it can fail over; "" if nothing
-}
-
-func (f *facts) gatherFailover(snap *store.Snapshot, svc *holdfast.Service, now time.Time) {
-	volume, maxLoss, ok := plan.FailoverVolume(snap, svc.App, f.spec)
-	if !ok {
-		return
-	}
-	v := &volumeFailover{volume: volume, maxLoss: maxLoss, copy: plan.FailoverCopy(snap, volume, f.spec)}
-	switch r := plan.UnfencedWriter(snap, volume); {
-	case r != nil:
-		v.blocked = "restart " + r.Service + ": it started without failover, so nothing fences it"
-	case v.copy == nil:
-		v.blocked = "no node that can run it has a copy of " + volume + " yet: see holdfast volume ls"
-	case now.Sub(v.copy.Taken)+f.detection() > maxLoss:
-		v.blocked = fmt.Sprintf("the newest copy of %s is %v old, too old for failover: see holdfast volume ls", volume, now.Sub(v.copy.Taken).Round(time.Second))
-	case f.spareMember():
-		f.pinned, f.copies = false, nil
-	}
-	f.failover = v
-}
-
 // missingVolume is a volume that a replica's node reports missing.
 type missingVolume struct{ what, remedy string }
 
@@ -86,7 +58,6 @@ func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, no
 	f.gatherNodes(snap)
 	f.gatherReplicas(snap, svc)
 	f.gatherData(snap, svc)
-	f.gatherFailover(snap, svc, now)
 	f.gatherMissing(snap, svc)
 	f.gatherDatabase(snap, svc)
 	keyspace := store.ServiceKey(svc.App, cmp.Or(spec.Sessions.GuestOf(), svc.Name))

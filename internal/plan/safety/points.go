@@ -65,15 +65,14 @@ func outageRemedy(snap *store.Snapshot, app, service string) string {
 	rel, _ := snap.ReleaseOf(svc)
 	f := &facts{spec: &rel.Spec}
 	f.gatherData(snap, svc)
-	f.gatherFailover(snap, svc, time.Time{})
 	switch {
 	case rel.Spec.Database != nil && svc.DesiredReplicas(&rel.Spec) >= 3:
 		return "wait until it has two standbys: holdfast db status"
 	case rel.Spec.Database != nil:
 		return addStandbys
-	case len(f.volumes) > 0 && f.failover == nil:
+	case len(f.volumes) > 0:
 		return "for PostgreSQL or MySQL, set x-holdfast.database and three replicas; for Redis, use sessions: shared; " +
-			"for files, use shared storage or give the volume snapshots with failover"
+			"for files, set x-holdfast: {replicas: 3} on the volume"
 	}
 	return ""
 }

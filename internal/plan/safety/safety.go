@@ -242,11 +242,6 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	if f.sessionsInMemory && f.sessionHosts < 2 {
 		o.loses("all sessions: they are in the memory of one node", useDisk)
 	}
-	if v := f.failover; v != nil && v.blocked != "" {
-		o.Remedy = v.blocked
-	} else if v != nil && f.spareMember() {
-		o.loses(fmt.Sprintf("the last %v of writes to %s, and never more than %v", f.now.Sub(v.copy.Taken).Round(time.Second), v.volume, v.maxLoss), "")
-	}
 	spread := f.spread()
 	switch {
 	case f.nodes < 2 && f.deadMembers == 0:

@@ -246,32 +246,6 @@ func TestOutcomesOnKubernetes(t *testing.T) {
 	}
 }
 
-func TestVolumeFailover(t *testing.T) {
-	now := time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC)
-	for _, tt := range []struct {
-		members      int
-		age          time.Duration
-		lost, remedy string
-	}{
-		{3, 4 * time.Second, "the last 4s of writes to shop_data, and never more than 30s", ""},
-		{3, time.Minute, "shop_data", "too old for failover"},
-		{2, 4 * time.Second, "shop_data", ""},
-	} {
-		policy := &holdfast.SnapshotPolicy{Copies: 1, Failover: holdfast.Duration(30 * time.Second)}
-		snap := cluster(holdfast.Stateful, []holdfast.Mount{{Type: "volume", Source: "data", Target: "/data"}}, 3, tt.members, 1,
-			&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Name: "shop_data", Snapshots: policy}}},
-			&holdfast.Replica{ID: "shop-web-1", App: "shop", Service: "web", Release: 1, Slot: 1, Node: "a", Desired: holdfast.Run},
-			&holdfast.VolumeBinding{Volume: "shop_data", Node: "a"},
-			&holdfast.Backup{Volume: "shop_data", Node: "b", From: "a", Snapshot: "s", Taken: now.Add(-tt.age)})
-		svc, _ := snap.Services.Get("shop/web")
-		for _, o := range safety.Of(snap, svc, now).Outcomes {
-			if o.Fault == safety.NodeLost && (!strings.Contains(o.Lost, tt.lost) || !strings.Contains(o.Remedy, tt.remedy)) {
-				t.Errorf("%d members, a copy of %v ago: %+v", tt.members, tt.age, o)
-			}
-		}
-	}
-}
-
 // The only replica runs on a. Its replacement must not depend on a registry.
 func TestSafeOnlyIfAnotherNodeHasTheImage(t *testing.T) {
 	const id, hook = "0123456789abcdef", "fedcba9876543210"
