@@ -32,6 +32,7 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.Agent = process(daemon.Run)
 	e.Gateway = process(daemon.RunGateway)
 	e.SessionStore = process(daemon.RunSessionStore)
+	e.Storage = process(daemon.RunStorage)
 	e.Supervisor = supervisor.Run
 	e.DatabaseManager = program.Run
 	e.AgonesSidecar = sidecar.Run

@@ -96,6 +96,8 @@ type Config struct {
 	// Names blocks until this node's DNS server has caught up with revision, or returns ctx's
 	// error. Each container waits for it before starting. Nil means no wait.
 	Names func(ctx context.Context, revision int64) error
+	// Mounted, if set, blocks until a named volume can be acquired. A replicated one must be mounted first.
+	Mounted func(ctx context.Context, volume string) error
 	// Sessions blocks until this node's session store accepts password, or returns ctx's error. Each
 	// container that uses the store waits for it before starting. Nil means no wait.
 	Sessions func(ctx context.Context, password string) error
@@ -131,6 +133,7 @@ type Agent struct {
 	lease    Lease
 	names    func(ctx context.Context, revision int64) error
 	unrouted func(ctx context.Context, node, replica string)
+	mounted  func(ctx context.Context, volume string) error
 	sessions func(ctx context.Context, password string) error
 	apparmor *apparmor.Node
 	memory   func() (left int64, err error)
@@ -165,7 +168,7 @@ func New(cfg Config) *Agent {
 	return &Agent{
 		node: cfg.Node, store: cfg.Store, runtime: cfg.Runtime, images: cfg.Images, network: cfg.Network,
 		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, unrouted: cfg.Unrouted, apparmor: cfg.AppArmor, memory: cfg.MemoryAvailable,
-		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, wall: cfg.Wall, sessions: cfg.Sessions, log: cfg.Log,
+		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, wall: cfg.Wall, sessions: cfg.Sessions, mounted: cfg.Mounted, log: cfg.Log,
 		pool:    newPool(cfg.Runtime, cfg.Network, cfg.Log, cfg.PoolMin, cfg.PoolMax),
 		reports: newReporter(cfg.Store, cfg.Log),
 		freezer: cfg.Freezer,

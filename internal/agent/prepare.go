@@ -208,6 +208,11 @@ func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, 
 	labels := map[string]string{holdfast.AppLabel: t.app.Name, holdfast.VolumeLabel: m.Source}
 	maps.Copy(labels, v.Labels)
 	v.Labels = labels
+	if t.agent.mounted != nil {
+		if err := t.agent.mounted(ctx, v.Name); err != nil {
+			return specs.Mount{}, err
+		}
+	}
 	if err := t.recoverVolume(ctx, v); err != nil {
 		return specs.Mount{}, err
 	}

@@ -232,17 +232,17 @@ func (a *app) gatewayCommand() *cobra.Command {
 	return cmd
 }
 
-// sessionStoreCommand is the session store's process, which the agent starts.
-func (a *app) sessionStoreCommand() *cobra.Command {
+// processCommand is a helper process that the agent starts.
+func (a *app) processCommand(name, what string, run func(context.Context, AgentOptions) error) *cobra.Command {
 	var f agentFlags
 	cmd := &cobra.Command{
-		Use: "session-store", Short: "Run the session store process (started by the agent)", Hidden: true, Args: args(0, 0),
+		Use: name, Short: "Run the " + what + " process (started by the agent)", Hidden: true, Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			opt, err := f.options(a)
 			if err != nil {
 				return err
 			}
-			return ignoreShutdown(cmd.Context(), a.SessionStore(cmd.Context(), opt))
+			return ignoreShutdown(cmd.Context(), run(cmd.Context(), opt))
 		},
 	}
 	f.registerShared(cmd.Flags())

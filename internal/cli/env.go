@@ -33,6 +33,8 @@ type Env struct {
 	Agent func(ctx context.Context, opt AgentOptions) error
 	// Gateway runs the gateway in this process until ctx ends.
 	Gateway func(ctx context.Context, opt AgentOptions) error
+	// Storage runs the storage process of replicated volumes until ctx ends.
+	Storage func(ctx context.Context, opt AgentOptions) error
 	// SessionStore runs the session store in this process until ctx ends.
 	SessionStore func(ctx context.Context, opt AgentOptions) error
 	// Tunnel runs WireGuard on a link in this process, for kernels without it, until ctx ends or the link is deleted.

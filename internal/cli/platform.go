@@ -14,7 +14,7 @@ import (
 )
 
 // nodeCommands are the commands that, with their subcommands, act on this machine as a node.
-var nodeCommands = []string{"agent", "doctor", "gateway", "session-store", "trust", "vm"}
+var nodeCommands = []string{"agent", "doctor", "gateway", "session-store", "storage", "trust", "vm"}
 
 func (a *app) goos() string { return cmp.Or(a.OS, runtime.GOOS) }
 

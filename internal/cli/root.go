@@ -97,7 +97,7 @@ func (a *app) root() *cobra.Command {
 	}
 	root.SetHelpCommandGroupID("node") // otherwise help ends with an empty group
 	root.AddCommand(a.gatewayCommand())
-	root.AddCommand(a.sessionStoreCommand())
+	root.AddCommand(a.processCommand("session-store", "session store", a.SessionStore), a.processCommand("storage", "storage", a.Storage))
 	if a.Tunnel != nil {
 		root.AddCommand(a.tunnelCommand())
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/ingress"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/stateview"
+	"github.com/holdfast/holdfast/internal/node/storage"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
@@ -55,6 +56,13 @@ func (cfg Config) sessionStore() sessionproc.Config {
 	return sessionproc.Config{DataDir: cfg.DataDir, RunDir: cfg.RunDir, CgroupParent: cfg.CgroupParent, Version: Version, Log: cfg.Log}
 }
 
+func (cfg Config) storage() storage.Config {
+	return storage.Config{
+		DataDir: cfg.DataDir, RunDir: cfg.RunDir, VolumeDir: cfg.dir("volumes"), ListenFile: cfg.sessionStore().ListenFile(),
+		CgroupParent: cfg.CgroupParent, Version: Version, Log: cfg.Log,
+	}
+}
+
 func (cfg Config) keepalived() *ingress.Keepalived {
 	return &ingress.Keepalived{Dir: filepath.Join(cfg.RunDir, "keepalived"), CgroupParent: cfg.CgroupParent}
 }
@@ -65,7 +73,7 @@ func (cfg Config) upgrade() upgrade.Config {
 
 func (cfg Config) drill() drill.Config {
 	return drill.Config{
-		SessionSocket: cfg.sessionStore().AdminSocket(), GatewaySocket: cfg.gateway().Home().Socket(),
+		SessionSocket: cfg.sessionStore().AdminSocket(), GatewaySocket: cfg.gateway().Home().Socket(), StorageSocket: cfg.storage().AdminSocket(),
 		EpochFile: cfg.epochFile(), Supervisor: cfg.supervisor(), Keepalived: cfg.keepalived(), Log: cfg.Log,
 	}
 }

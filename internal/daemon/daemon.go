@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/doctor"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
+	"github.com/holdfast/holdfast/internal/node/storage"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
@@ -127,6 +128,11 @@ func runOnce(ctx context.Context, cfg Config, node holdfast.Node, tried *upgrade
 // RunGateway is the gateway's process. It serves until ctx is done or a successor takes over.
 func RunGateway(ctx context.Context, cfg Config) error {
 	return gatewayproc.Run(ctx, cfg.Defaults().gateway())
+}
+
+// RunStorage is the storage process. It serves until ctx is done or a successor takes over.
+func RunStorage(ctx context.Context, cfg Config) error {
+	return storage.Run(ctx, cfg.Defaults().storage())
 }
 
 // RunSessionStore is the session store's process. It serves until ctx is done or a successor takes

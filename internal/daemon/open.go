@@ -29,6 +29,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/lease"
 	"github.com/holdfast/holdfast/internal/node/peer"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
+	"github.com/holdfast/holdfast/internal/node/storage"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/node/usage"
@@ -59,6 +60,7 @@ type process struct {
 	images        *images.Manager
 	volumeStore   *volume.Store
 	volumes       volumes.Local
+	storage       *storage.Manager
 	backups       *backup.Manager
 	network       *network.Network
 	paths         *network.PathCheck
@@ -117,12 +119,13 @@ func (d *process) open(ctx context.Context) error {
 	d.ingress = &ingress.Manager{
 		Node: d.node, State: d.state, Keepalived: d.cfg.keepalived(), Ports: d.gateway.Ports, HasLease: d.heartbeat.Holds, Log: d.cfg.Log,
 	}
+	d.storage = &storage.Manager{Config: d.cfg.storage(), Node: d.node.ID, State: d.state, Volumes: d.volumeStore, Kill: d.runtime.Kill, HasLease: d.heartbeat.Holds}
 	d.agent = agent.New(agent.Config{
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
 		Volumes: d.volumeStore, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gateway().Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.heartbeat, Names: d.gateway.AwaitNames, Unrouted: d.awaitUnrouted,
 		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, VM: vm.DirIn(d.cfg.DataDir).Accelerator, Log: d.cfg.Log,
-		Now: d.clock.Now, Wall: time.Now, Sessions: d.cfg.sessionStore().Await,
+		Now: d.clock.Now, Wall: time.Now, Sessions: d.cfg.sessionStore().Await, Mounted: d.storage.Await,
 	})
 	d.peer.Loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
 	d.history = usage.NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)

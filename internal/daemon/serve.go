@@ -132,7 +132,10 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return sessions.Run(ctx) })
 	parent := subprocess.NewWatchdog("supervisor", d.ensureSupervisor, d.cfg.Log)
 	group.Go(func() error { return parent.Run(ctx) })
-	d.peer.CheckSelf(ctx, group, d.paths, parent.Problem, gateway.Problem, sessions.Problem)
+	storage := subprocess.NewWatchdog("storage process", d.storage.Ensure, d.cfg.Log)
+	group.Go(func() error { return storage.Run(ctx) })
+	group.Go(func() error { return d.storage.Run(ctx) })
+	d.peer.CheckSelf(ctx, group, d.paths, parent.Problem, gateway.Problem, sessions.Problem, storage.Problem)
 	group.Go(func() error { return d.images.ServeRegistry(ctx, d.cfg.Registry, &d.peer.Warnings) })
 	group.Go(func() error { return d.images.CollectGarbage(ctx, d.cfg.DataDir) })
 	group.Go(func() error { return d.images.Replicate(ctx) })
@@ -174,6 +177,9 @@ func (d *process) ready(ctx context.Context) bool {
 	children := []subprocess.Child{d.cfg.gateway().Child()}
 	if sessionproc.Needed(d.state.Snapshot()) {
 		children = append(children, d.cfg.sessionStore().Child())
+	}
+	if d.storage.Needed() {
+		children = append(children, d.storage.Child())
 	}
 	for _, c := range children {
 		if version, _, err := c.Query(ctx); err != nil || version != Version {

@@ -34,13 +34,14 @@ func (d *process) hasReplicas() bool {
 // stopIdle stops the helper processes and removes the node's network and cgroups. An agent that
 // exits on an idle node leaves only its data behind.
 func (d *process) stopIdle(ctx context.Context) {
+	d.cfg.storage().Sync(ctx, true)
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
 	if err := d.cfg.keepalived().Stop(ctx); err != nil { // while the gateway still serves
 		d.cfg.Log.Warn("release floating IPs", "err", err)
 	}
 	var ending sync.WaitGroup // in parallel: each may need most of the timeout
-	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child()} {
+	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child(), d.cfg.storage().Child()} {
 		ending.Go(func() {
 			_, pid, err := c.Query(ctx)
 			switch {

@@ -48,6 +48,7 @@ func (d *process) shutDown(ctx context.Context) {
 		defer done()
 		d.ingress.Withdraw(ended)
 		d.agent.ShutDown(ended)
+		d.storage.Sync(ended, false) // before the other nodes fail the volumes over
 	}()
 	for {
 		if _, err := systemd.SdNotify(false, "EXTEND_TIMEOUT_USEC=30000000"); err != nil {

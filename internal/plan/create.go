@@ -22,10 +22,10 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 		return false
 	}
 	if m := w.moveOf(&holdfast.Release{App: rel.App, Spec: *rel.Spec.InSlot(s.number)}); m != nil && m.Exclusive() {
-		w.blocked = obstacle{reason: "waits for its volume to move to node " + w.snap.NodeName(m.To)}
+		w.blocked = obstacle{reason: "waits for its volume to move to " + w.destination(m)}
 		return false
 	}
-	if w.awaitsFormerWriter(rel) {
+	if w.awaitsFormerWriter(rel) || w.awaitsPrimary(&rel.Spec) {
 		return false
 	}
 	choice := w.place(rel, s)

@@ -197,6 +197,8 @@ func (w *serviceReconciler) remedy(local holdfast.LocalData, node string) string
 		ifLost = "; if the node is permanently lost: holdfast node rm " + w.snap.NodeName(node) + ", then "
 	}
 	switch {
+	case slices.ContainsFunc(local.Volumes, w.snap.IsReplicated):
+		return "; holdfast volume ls shows its failover"
 	case len(local.Volumes) > 0:
 		volume := local.Volumes[0]
 		b := newestCopy(w.snap, volume, node)
@@ -212,12 +214,17 @@ func (w *serviceReconciler) remedy(local holdfast.LocalData, node string) string
 	return ""
 }
 
-// pinned reports whether the planner would never, by itself, start the successor of a stateful replica of spec on another node.
+// pinned reports whether the planner would never, by itself, start the successor of a stateful replica of spec on another node while
+// the replica can still write to their data.
 func (w *serviceReconciler) pinned(spec *holdfast.Spec) bool {
 	if spec.Kind != holdfast.Stateful || spec.Mode == holdfast.Job {
 		return false
 	}
 	local := localData(w.snap, w.svc.App, spec)
+	if slices.ContainsFunc(local.Volumes, w.snap.IsReplicated) { // a failover seals it off from its volumes, but not from shared storage
+		app, _ := w.snap.Apps.Get(w.svc.App)
+		return !slices.ContainsFunc(spec.Mounts, func(m holdfast.Mount) bool { return !m.ReadOnly && (m.Shared || app.Volumes[m.Source].Remote()) })
+	}
 	if spec.Mode == holdfast.Global || len(local.Volumes)+len(local.Anonymous) > 0 || slices.ContainsFunc(local.Paths, writable) {
 		return true
 	}
@@ -232,7 +239,12 @@ func NeedsNode(snap *store.Snapshot, r *holdfast.Replica) bool {
 	if exists && ok && rel.Spec.Database != nil {
 		return memberStays(snap, svc, &rel.Spec, r)
 	}
-	return exists && ok && rel.Spec.Mode != holdfast.Global && localData(snap, r.App, &rel.Spec).OnOneNode(svc)
+	if !exists || !ok || rel.Spec.Mode == holdfast.Global {
+		return false
+	}
+	local := localData(snap, r.App, &rel.Spec)
+	local.Volumes = slices.DeleteFunc(local.Volumes, func(volume string) bool { return canSwitchOver(snap, volume) })
+	return local.OnOneNode(svc)
 }
 
 // NewestCopy returns the copy from which Recover would restore a volume if its node were lost; nil if no living node has one.

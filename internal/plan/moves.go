@@ -34,7 +34,7 @@ func MoveVolumesOff(snap *store.Snapshot, node string, now time.Time) (actions [
 	p.group()
 	var moving []string
 	for _, h := range snap.VolumeBindings.All("") {
-		if h.Node != node || h.PerNode || h.Lineage != "" || snap.DatabaseIn(h.Volume) != nil || snap.MoveOf(h.Volume) != nil || slices.Contains(moving, h.Volume) {
+		if h.Node != node || h.PerNode || h.Lineage != "" || snap.DatabaseIn(h.Volume) != nil || canSwitchOver(snap, h.Volume) || snap.MoveOf(h.Volume) != nil || slices.Contains(moving, h.Volume) {
 			continue
 		}
 		m, err := p.newMove(h.Volume, "")
@@ -73,24 +73,46 @@ func (p *planner) newMove(volume, to string) (*holdfast.Move, error) {
 			return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s %s", name, why)
 		}
 	}
+	kind := holdfast.MoveFiles
+	if slices.ContainsFunc(volumes, func(v string) bool { return p.snap.IsReplicated(v) != h.Replicated }) {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "only some of the volumes %s are replicated", strings.Join(volumes, ", "))
+	}
+	if rv := p.snap.ReplicatedVolume(volume); rv != nil && h.Replicated {
+		kind = holdfast.MoveSwitchover
+		for _, node := range rv.Sync { // these need no new copy
+			if to == "" {
+				to, _ = p.moveTarget(services, h.Node, node) // "" if it is unsuitable
+			}
+		}
+		p.view = nil // it has counted the services there
+	}
 	to, err := p.moveTarget(services, h.Node, to)
-	return &holdfast.Move{
-		ID: volumes[0] + "@" + strconv.FormatInt(p.snap.Revision, 10), Volumes: volumes, From: h.Node, To: to, Phase: holdfast.MoveCopying, Started: p.now,
-	}, err
+	return p.newMoveOf(kind, volumes, h.Node, to), err
 }
 
-// colocated returns the volumes on node that must stay together with volume, and their services. Those are linked by the volumes
-// that they mount and the networks that they share.
+func (p *planner) newMoveOf(kind holdfast.MoveKind, volumes []string, from, to string) *holdfast.Move {
+	return &holdfast.Move{
+		ID: volumes[0] + "@" + strconv.FormatInt(p.snap.Revision, 10), Kind: kind, Volumes: volumes, From: from, To: to, Phase: holdfast.MoveCopying, Started: p.now,
+	}
+}
+
+// colocated returns the volumes on node that must stay together with volume, and their services.
 func (p *planner) colocated(volume, node string) (volumes []string, services []*holdfast.Release) {
+	return p.linked(volume, "", func(v string) bool { return p.boundNode(v) == node })
+}
+
+// linked returns volume, the selected volumes that services link to it, and those services. Services are linked by the volumes
+// that they mount and the networks that they share. Only those whose keys have the prefix count.
+func (p *planner) linked(volume, prefix string, selected func(volume string) bool) (volumes []string, services []*holdfast.Release) {
 	linked, taken := map[string]bool{volume: true}, map[string]bool{} // volume names and service keys
 	for grown := true; grown; {
 		grown = false
-		for key, s := range p.snap.Services.All("") {
+		for key, s := range p.snap.Services.All(prefix) {
 			rel := p.release(s, s.Release)
 			if rel == nil || taken[key] {
 				continue
 			}
-			links := slices.DeleteFunc(localData(p.snap, s.App, &rel.Spec).Volumes, func(v string) bool { return p.boundNode(v) != node })
+			links := slices.DeleteFunc(localData(p.snap, s.App, &rel.Spec).Volumes, func(v string) bool { return !selected(v) })
 			if other, ok := strings.CutPrefix(rel.Spec.NetworkMode, "service:"); ok {
 				links = append(links, store.ServiceKey(s.App, other))
 			}
@@ -175,8 +197,19 @@ func (p *planner) moveTarget(services []*holdfast.Release, from, to string) (str
 func (p *planner) moveAction(m *holdfast.Move, why, verb string) Action {
 	return Action{
 		App: AppOfVolume(p.snap, m.Volumes[0]), Reason: why, puts: []any{m}, event: holdfast.VolumeMoving,
-		Text: fmt.Sprintf("%s volume %s from node %s to %s", verb, strings.Join(m.Volumes, ", "), p.snap.NodeName(m.From), p.snap.NodeName(m.To)),
+		Text: fmt.Sprintf("%s volume %s from node %s to %s", verb, strings.Join(m.Volumes, ", "), p.snap.NodeName(m.From), strings.TrimPrefix(p.destination(m), "node ")),
 	}
+}
+
+// destination names where m takes its volumes.
+func (p *planner) destination(m *holdfast.Move) string {
+	switch m.Kind {
+	case holdfast.MoveToReplicated:
+		return "replicated storage"
+	case holdfast.MoveToLocal:
+		return "local storage"
+	}
+	return "node " + p.snap.NodeName(m.To)
 }
 
 func (p *planner) startMove(m *holdfast.Move, why string) Action {
@@ -211,11 +244,11 @@ func (p *planner) advanceMove(m holdfast.Move) {
 	users := slices.DeleteFunc(slices.Clone(p.all), func(r *replica) bool {
 		return r.ended() || len(intersect(VolumesOf(p.snap, r.Replica), m.Volumes)) == 0
 	})
-	was, why := m, p.whyMoveFails(&m)
+	was, progress := m, p.progressOfMove(&m)
 	switch {
-	case why != "":
-		p.add(p.failMove(m, why))
-	case m.Phase == holdfast.MoveCopying && m.Report.Copied:
+	case progress.failure != "":
+		p.add(p.failMove(m, progress.failure))
+	case m.Phase == holdfast.MoveCopying && progress.copied:
 		if m.Reason = p.awaitUsers(users); m.Reason == "" {
 			m.Phase, m.Stopped = holdfast.MoveStopping, p.now
 		}
@@ -227,7 +260,7 @@ func (p *planner) advanceMove(m holdfast.Move) {
 				w.stopForMove(r, &m)
 			}
 		}
-	case m.Phase == holdfast.MoveFinishing && len(m.Report.Snapshots) > 0:
+	case m.Phase == holdfast.MoveFinishing && progress.finished:
 		p.completeMove(m)
 	}
 	if m.Phase != was.Phase || m.Reason != was.Reason {
@@ -242,19 +275,32 @@ const lateClientDrain = 2 * time.Second
 
 // stopForMove stops r, whose clients m has already waited for.
 func (w *serviceReconciler) stopForMove(r *replica, m *holdfast.Move) {
-	w.stopFor(r, "its volume moves to node "+w.snap.NodeName(m.To), w.svc.Release)
+	w.stopFor(r, "its volume moves to "+w.destination(m), w.svc.Release)
 	if limit := w.now.Add(lateClientDrain); r.DrainUntil.After(limit) {
 		r.DrainUntil = limit
 	}
 }
 
-// whyMoveFails returns why m cannot go on, or "".
-func (p *planner) whyMoveFails(m *holdfast.Move) string {
+// moveProgress is what a move has achieved. failure says why it cannot go on, or is "".
+type moveProgress struct {
+	copied, finished bool
+	failure          string
+}
+
+func (p *planner) progressOfMove(m *holdfast.Move) moveProgress {
 	for _, node := range []string{m.From, m.To} {
 		if at := p.at(node); at.node == nil || at.status.Dead() || at.removed {
-			return "node " + p.snap.NodeName(node) + " is dead or removed"
+			return moveProgress{failure: "node " + p.snap.NodeName(node) + " is dead or removed"}
 		}
 	}
+	if m.Kind != holdfast.MoveFiles {
+		return p.replicatedProgress(m)
+	}
+	return moveProgress{m.Report.Copied, len(m.Report.Snapshots) > 0, p.whyMoveFails(m)}
+}
+
+// whyMoveFails returns why a move of files cannot go on, or "".
+func (p *planner) whyMoveFails(m *holdfast.Move) string {
 	for _, volume := range m.Volumes {
 		if h, ok := p.snap.VolumeBindings.Get(volume); !ok || h.Node != m.From || h.Since.After(m.Started) || p.snap.DatabaseIn(volume) != nil {
 			return "volume " + volume + " was removed, recovered or replicated meanwhile"
@@ -311,7 +357,12 @@ func (p *planner) completeMove(m holdfast.Move) {
 	a.event, a.depends = holdfast.VolumeMoved, []any{&holdfast.NodeStatus{Node: m.To}}
 	for _, volume := range m.Volumes {
 		was, _ := p.snap.VolumeBindings.Get(volume)
-		a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: nextEpoch(p.snap, was), Snapshot: m.Report.Snapshots[volume]})
+		switch m.Kind {
+		case holdfast.MoveFiles:
+			a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: nextEpoch(p.snap, was), Snapshot: m.Report.Snapshots[volume]})
+		case holdfast.MoveToReplicated, holdfast.MoveToLocal:
+			a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: was.Epoch, ID: was.ID, Replicated: !was.Replicated})
+		}
 	}
 	p.add(a)
 }

@@ -38,6 +38,7 @@ type planner struct {
 	view         *view                        // built lazily
 	created      []created
 	waits        map[string]bool // blocked apps, which changes to other apps may unblock
+	newPrimaries map[string]int  // of replicated volumes, by node
 	unsettled    bool            // there are actions that belong to no app
 	actions      []Action
 	next         time.Time
@@ -55,6 +56,7 @@ type replica struct {
 	node       *holdfast.Node       // nil if the node was deleted
 	nodeStatus *holdfast.NodeStatus // of node
 	removed    bool                 // its node was removed from the cluster
+	sealedOff  bool                 // its node is dead, and its volume has failed over
 
 	reported    bool // its node has written a status
 	reportedEnd bool // its node reported a terminal state, as opposed to being lost
@@ -67,6 +69,7 @@ func newPlanner(snap *store.Snapshot, now time.Time, random *rand.Rand) *planner
 		snap: snap, now: now, random: random, delegates: snap.OnKubernetes(), replicas: make(map[string][]*replica),
 		nodeStatuses: make(map[string]*holdfast.NodeStatus), nodeInfos: make(map[string]nodeInfo),
 		releases: make(map[releaseID]*holdfast.Release), domains: make(map[string]map[string]bool), waits: make(map[string]bool),
+		newPrimaries: make(map[string]int),
 	}
 }
 
@@ -107,6 +110,7 @@ func (p *planner) observe(snap *store.Snapshot, r *holdfast.Replica) *replica {
 	}
 	at := p.at(r.Node)
 	seen.node, seen.nodeStatus, seen.removed = at.node, at.status, at.removed
+	seen.sealedOff = r.Pinned && at.status.Dead() && sealedOff(snap, r)
 	if seen.unreachable() {
 		last := *seen.st
 		last.Ready = false
@@ -142,7 +146,7 @@ func (p *planner) at(node string) nodeInfo {
 
 // lost reports whether r was lost with its node.
 func (r *replica) lost() bool {
-	return r.node == nil || r.nodeStatus.Dead() && (!r.Pinned || r.removed)
+	return r.node == nil || r.nodeStatus.Dead() && (!r.Pinned || r.removed || r.sealedOff)
 }
 
 // unreachable reports whether r may still run although its node is dead: it is pinned, so nothing fences it.

@@ -3,6 +3,7 @@ package plan
 import (
 	"maps"
 	"math/rand/v2"
+	"path"
 	"reflect"
 	"slices"
 	"strings"
@@ -26,7 +27,7 @@ type Planner struct {
 	domains      map[string]map[string]bool
 	lastFullPass time.Time            // time of the last full pass; zero forces one
 	due          map[string]time.Time // next deadline of each app
-	nodeDeadline time.Time            // see nextNodeCheck
+	nodeDeadline time.Time            // of the next full pass: see nextNodeCheck and replicateVolumes
 	busy         map[string]bool      // apps with pending work
 }
 
@@ -63,7 +64,7 @@ func (m *Planner) follow(p *planner) changes {
 		switch change.Table {
 		case store.Nodes:
 			ok = ok && isHeartbeat(m.last, p.snap, change.Key)
-		case store.NodeStatuses, store.LivenessReports, store.Principals, store.Moves:
+		case store.NodeStatuses, store.LivenessReports, store.Principals, store.Moves, store.ReplicatedVolumes:
 			ok = false
 		case store.Apps, store.Services, store.Releases:
 			c.apps[app] = true
@@ -78,7 +79,11 @@ func (m *Planner) follow(p *planner) changes {
 		case store.Occupancies:
 			occupancyChanges(m.last, p.snap, change.Key, c.replicas)
 		case store.VolumeBindings:
-			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
+			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key) && p.snap.ReplicatedVolume(change.Key) == nil
+		case store.VolumeCopies:
+			if rv, known := p.snap.ReplicatedVolumes.Get(path.Dir(change.Key)); known {
+				c.apps[rv.App], ok = true, ok && p.snap.MoveOf(rv.Volume) == nil
+			}
 		case store.Databases, store.Allocations:
 			c.apps[app] = true
 		case store.Files:
@@ -144,6 +149,7 @@ func (m *Planner) planAll(p *planner) {
 	p.judgeNodes()
 	p.group()
 	p.moves()
+	volumesDue := p.replicateVolumes(func(string) bool { return true })
 	app := ""
 	for _, s := range p.snap.Services.All("") {
 		if s.App != app {
@@ -154,7 +160,7 @@ func (m *Planner) planAll(p *planner) {
 	}
 	m.endApp(p, app)
 	p.reap()
-	m.nodeDeadline = p.nextNodeCheck()
+	m.nodeDeadline = earliest(p.nextNodeCheck(), volumesDue)
 }
 
 // planChanged plans the apps that changed, have pending work, or have a deadline due.
@@ -170,6 +176,7 @@ func (m *Planner) planChanged(p *planner, c changes) {
 	for _, app := range apps {
 		p.groupApp(app, app+"-")
 	}
+	m.nodeDeadline = earliest(m.nodeDeadline, p.replicateVolumes(func(app string) bool { return c.apps[app] }))
 	for _, app := range apps {
 		for _, s := range p.snap.Services.All(app + "/") {
 			p.service(s)

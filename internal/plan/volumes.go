@@ -112,8 +112,11 @@ func UsableCopy(snap *store.Snapshot, b *holdfast.Backup) bool {
 // volume is restored from the newest copy on node on, or on any node if on is "". If empty is set,
 // it starts empty on node on. Writes made after the copy was taken are lost. It returns ErrNotFound
 // if there is no such volume or copy, and ErrConflict while the old node may still write to the
-// volume.
+// volume. For a replicated volume, it promotes the copy on node on.
 func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time) ([]Action, error) {
+	if rv := snap.ReplicatedVolume(volume); rv != nil && snap.IsReplicated(volume) {
+		return forcePromotion(snap, *rv, on, empty)
+	}
 	was, err := bindingOf(snap, volume, on, now)
 	if err != nil {
 		return nil, err

@@ -123,6 +123,18 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	for _, db := range snap.Databases.All("") {
 		tx.Put(new(failover.Reset(*db, epochAfter(db.Epoch, tx.Now()), tx.Now())))
 	}
+	for _, rv := range snap.ReplicatedVolumes.All("") {
+		next := *rv
+		next.Database = failover.Reset(rv.Database, epochAfter(rv.Epoch, tx.Now()), tx.Now())
+		if rv.Removed || snap.IsReplicated(rv.Volume) {
+			tx.Put(&next)
+		} else { // its conversion may have finished since, and nodes keep the copies that have no record
+			tx.Delete(rv)
+		}
+	}
+	for _, c := range snap.VolumeCopies.All("") {
+		tx.Delete(c)
+	}
 	for _, svc := range snap.Services.All("") {
 		next := *svc
 		next.Last += m.skippedReleases(tx.Now())

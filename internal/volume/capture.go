@@ -125,9 +125,9 @@ func (s *Store) frozenPass(ctx context.Context, name string, m *mirror, f Freeze
 	return info, errors.Join(err, thaw())
 }
 
-// checkRoom returns ErrUnavailable if free space is below the reserve that snapshots leave for
+// CheckRoom returns ErrUnavailable if free space is below the reserve that snapshots leave for
 // volumes: 5% of the disk, at most 1 GiB.
-func (s *Store) checkRoom() error {
+func (s *Store) CheckRoom() error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(s.dir, &fs); err != nil {
 		return fmt.Errorf("read free space of %s: %w", s.dir, err)

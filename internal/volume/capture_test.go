@@ -111,7 +111,7 @@ func TestSnapshotsLeaveRoomForTheVolume(t *testing.T) {
 	}
 	_, err = s.Snapshot(ctx, "data", "", Freezer{})
 	isKind(t, "snapshot", err, holdfast.ErrUnavailable)
-	must(t, s.checkRoom())
+	must(t, s.CheckRoom())
 }
 
 func TestARestoreLeavesRoomForTheVolume(t *testing.T) {
@@ -127,7 +127,7 @@ func TestARestoreLeavesRoomForTheVolume(t *testing.T) {
 	must(t, err)
 	_, err = s.Restore(ctx, "data", "")
 	isKind(t, "restore", err, holdfast.ErrUnavailable)
-	must(t, s.checkRoom())
+	must(t, s.CheckRoom())
 }
 
 func TestAnUnusedVolumeIsMountedForItsExport(t *testing.T) {

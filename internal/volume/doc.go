@@ -8,6 +8,8 @@
 //	<dir>/.subpaths/<id>/…        subpath mounts for replica <id>
 //	<dir>/.snapshots/<name>/<id>  snapshot.json and _data; snapshots outlive the volume
 //	<dir>/.incoming/<name>/…      file content of a volume that moves here
+//	<dir>/.replicated/<name>      the mount point of a replicated volume, to which its _data links
+//	<dir>/.copies/<name>.<id>     a copy of a replicated volume; see package block
 //	<dir>/.new-…, .gone-…         partly created or removed; deleted by Clear
 //
 // Creating, removing and populating a volume each take effect with one rename. After a crash a

@@ -17,8 +17,7 @@ func (s *Store) Follow(node string, binding func(volume string) holdfast.VolumeB
 	s.node, s.binding = node, binding
 }
 
-// UseClock sets the clock that dates volumes and snapshots. A failover compares a snapshot's date with the time of its node's death,
-// so both must come from the cluster's clock. Call it before using the store.
+// UseClock sets the clock that dates volumes and snapshots. Call it before using the store.
 func (s *Store) UseClock(now func() time.Time) { s.now = now }
 
 // Matches reports whether i is the volume that h describes, not an older or unrelated one of the same name.
@@ -31,6 +30,8 @@ func (i Info) Matches(h holdfast.VolumeBinding) bool {
 func (s *Store) CheckPresent(name string) error {
 	binding := s.binding(name)
 	switch {
+	case binding.Replicated != s.Linked(name):
+		return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is not mounted on this node now: see holdfast volume ls", name)
 	case binding.Node != s.node:
 		return nil
 	case DeviceMissing(binding):

@@ -274,7 +274,7 @@ func (in *Incoming) Inventory() Inventory { return in.have }
 
 // Precopy stores the output of Sender.Precopy and syncs it, so that Finish has little to write.
 func (in *Incoming) Precopy(ctx context.Context, r io.Reader) error {
-	for entries := tar.NewReader(checkedReader{r, in.store.checkRoom}); ; {
+	for entries := tar.NewReader(checkedReader{r, in.store.CheckRoom}); ; {
 		h, err := entries.Next()
 		if err == io.EOF { //nolint:errorlint // a wrapped EOF is a broken stream, not the end of the archive
 			return syncTree(in.dir)
@@ -315,7 +315,7 @@ func (in *Incoming) Finish(ctx context.Context, snap Snapshot, r io.Reader) (Sna
 		return in.patch(h, r, func(f *os.File, _ int64, _ []int64) error { return linkInto(root, h.Name, f) })
 	}
 	snap.Volume, snap.Moved = in.name, true
-	err := in.store.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, in.store.checkRoom}, to, nil, link) })
+	err := in.store.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, in.store.CheckRoom}, to, nil, link) })
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("receive volume %s: %w", in.name, err)
 	}
@@ -330,7 +330,7 @@ func (s *Store) DiscardIncoming(keep func(volume string) bool) error {
 	}
 	for _, e := range entries {
 		if !keep(e.Name()) {
-			err = errors.Join(err, s.discard(filepath.Join(s.dir, incomingDir, e.Name())))
+			err = errors.Join(err, s.Discard(filepath.Join(s.dir, incomingDir, e.Name())))
 		}
 	}
 	return err

@@ -197,8 +197,8 @@ func (s *Store) Import(ctx context.Context, name string, r io.Reader) error {
 		return err
 	}
 	defer s.lock(name)() // users wait until the data is complete
-	if _, err := s.Inspect(name); !errors.Is(err, holdfast.ErrNotFound) {
-		if err == nil {
+	if _, err := s.Inspect(name); !errors.Is(err, holdfast.ErrNotFound) || s.binding(name).Replicated {
+		if err == nil || s.binding(name).Replicated {
 			err = holdfast.Errorf(holdfast.ErrConflict, "volume %s already exists; remove it first (holdfast volume rm %s), or import under another name", name, name)
 		}
 		return err

@@ -114,7 +114,7 @@ func (s *Store) removeLocked(name string) error {
 	if err := unmount(s.data(name)); err != nil {
 		return err
 	}
-	return s.discard(s.root(name))
+	return s.Discard(s.root(name))
 }
 
 // Size returns a volume's disk usage in bytes. Hard-linked files count once, and other file systems
@@ -122,6 +122,13 @@ func (s *Store) removeLocked(name string) error {
 func (s *Store) Size(ctx context.Context, name string) (int64, error) {
 	if _, err := s.Inspect(name); err != nil {
 		return 0, err
+	}
+	if s.Linked(name) { // a walk would hang while it waits for a standby
+		var st unix.Statfs_t
+		if mounted, _ := mountinfo.Mounted(s.MountPoint(name)); !mounted || unix.Statfs(s.MountPoint(name), &st) != nil {
+			return 0, nil //nolint:nilerr // it is failing over
+		}
+		return int64(st.Blocks-st.Bfree) * st.Bsize, nil
 	}
 	total, err := SizeOf(ctx, s.data(name))
 	if err != nil {

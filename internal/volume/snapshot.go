@@ -81,8 +81,8 @@ func (s *Store) take(ctx context.Context, snap Snapshot, f Freezer) (Snapshot, e
 		return Snapshot{}, err
 	}
 	err := s.addSnapshot(&snap, func(dir string) error {
-		info, err := s.capture(ctx, snap.Volume, dir, f, s.checkRoom)
-		snap.Created = s.now().UTC() // failover measures its loss from this time
+		info, err := s.capture(ctx, snap.Volume, dir, f, s.CheckRoom)
+		snap.Created = s.now().UTC()
 		snap.VolumeID, snap.DriverOpts, snap.Labels, snap.Live = info.ID, info.DriverOpts, info.Labels, len(info.Users) > 0
 		return err
 	})
@@ -246,14 +246,14 @@ func (s *Store) RemoveSnapshot(volume, id string) error {
 		return err
 	}
 	defer s.lockContent(volume)()
-	if err := s.discard(filepath.Join(s.snapshots(volume), snap.ID)); err != nil {
+	if err := s.Discard(filepath.Join(s.snapshots(volume), snap.ID)); err != nil {
 		return fmt.Errorf("remove snapshot %s of volume %s: %w", id, volume, err)
 	}
 	return nil
 }
 
-// discard atomically renames path away and then deletes it.
-func (s *Store) discard(path string) error {
+// Discard atomically renames path, which is below the store's directory, away and then deletes it.
+func (s *Store) Discard(path string) error {
 	gone, err := os.MkdirTemp(s.dir, gonePrefix)
 	if err != nil {
 		return err
@@ -282,7 +282,7 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 	defer s.lock(name)()
 	write := func(dir string) error {
 		m := newMirror(s.SnapshotPath(name, snap.ID), dir)
-		m.room = s.checkRoom
+		m.room = s.CheckRoom
 		return m.pass(ctx, false)
 	}
 	info, err := s.Inspect(name)
@@ -291,6 +291,10 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s; scale its service to 0 first", name, strings.Join(info.Users, ", "))
 	case len(snap.DriverOpts) > 0:
 		return Snapshot{}, holdfast.Errorf(holdfast.ErrUnsupported, "volume %s is mounted from elsewhere: copy %s there yourself", name, s.SnapshotPath(name, snap.ID))
+	case s.Linked(name) != s.binding(name).Replicated:
+		err = s.CheckPresent(name)
+	case err == nil && s.Linked(name):
+		err = s.restoreLinked(ctx, Snapshot{Volume: name, VolumeID: info.ID, Reason: "before restore of " + snap.ID}, write)
 	case errors.Is(err, holdfast.ErrNotFound):
 		err = s.create(Info{Name: name, ID: snap.VolumeID, Labels: snap.Labels}, write)
 	case err == nil:
@@ -314,7 +318,7 @@ func (s *Store) exchange(kept Snapshot, write func(dir string) error) (_ Snapsho
 	}
 	held := s.SnapshotPath(kept.Volume, kept.ID)
 	if err := unix.Renameat2(unix.AT_FDCWD, held, unix.AT_FDCWD, s.data(kept.Volume), unix.RENAME_EXCHANGE); err != nil {
-		return Snapshot{}, errors.Join(err, s.discard(filepath.Dir(held)))
+		return Snapshot{}, errors.Join(err, s.Discard(filepath.Dir(held)))
 	}
 	if err := errors.Join(durable.SyncDir(s.root(kept.Volume)), durable.SyncDir(filepath.Dir(held))); err != nil {
 		return Snapshot{}, err
@@ -322,5 +326,5 @@ func (s *Store) exchange(kept Snapshot, write func(dir string) error) (_ Snapsho
 	if empty, err := isEmpty(held); err != nil || !empty {
 		return kept, err
 	}
-	return Snapshot{}, s.discard(filepath.Dir(held))
+	return Snapshot{}, s.Discard(filepath.Dir(held))
 }

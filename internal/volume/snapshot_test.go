@@ -262,7 +262,7 @@ func FuzzUnpack(f *testing.F) {
 		must(t, err)
 		defer old.Close()
 		_ = unpack(t.Context(), io.LimitReader(bytes.NewReader(data), 1<<20), inside, old, func(root *os.Root, h *tar.Header, r io.Reader) error {
-			return patchCopy(old, root, h, r, s.checkRoom)
+			return patchCopy(old, root, h, r, s.CheckRoom)
 		})
 		if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 {
 			t.Errorf("landed outside: %v, %v", entries, err)

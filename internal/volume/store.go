@@ -42,6 +42,8 @@ type Info struct {
 	// Damage is the error from reading the metadata. If set, only Name, Path and Users are valid.
 	// The data may be intact.
 	Damage string `json:"damage,omitempty"`
+
+	link string // makes create put a symbolic link in place of the data
 }
 
 // Store manages this node's volumes. Only one Store may use a directory. It is safe for concurrent
@@ -140,7 +142,13 @@ func (s *Store) lock(name string) (unlock func()) {
 }
 
 func (s *Store) root(name string) string { return filepath.Join(s.dir, name) }
-func (s *Store) data(name string) string { return filepath.Join(s.dir, name, dataDir) }
+
+func (s *Store) data(name string) string {
+	if s.Linked(name) {
+		return filepath.Join(s.MountPoint(name), dataDir)
+	}
+	return filepath.Join(s.dir, name, dataDir)
+}
 
 // Ensure creates volume v if needed, mounts it if it has driver options, and returns its data path.
 // If populate is not nil, it is applied to an empty, unused volume. After an error, v is unchanged.
@@ -273,13 +281,16 @@ func (s *Store) create(info Info, write func(dir string) error) error {
 		if err := os.Chmod(tmp, 0o711); err != nil {
 			return err
 		}
-		for _, dir := range []string{dataDir, usersDir} {
-			if err := os.Mkdir(filepath.Join(tmp, dir), 0o755); err != nil {
-				return err
-			}
+		data := filepath.Join(tmp, dataDir)
+		if info.link != "" {
+			err = os.Symlink(info.link, data)
+		} else {
+			err = os.Mkdir(data, 0o755)
+		}
+		if err := errors.Join(err, os.Mkdir(filepath.Join(tmp, usersDir), 0o755)); err != nil {
+			return err
 		}
 		if write != nil {
-			data := filepath.Join(tmp, dataDir)
 			if err := write(data); err != nil {
 				return err
 			}

@@ -75,9 +75,9 @@ func (s *Store) Receive(ctx context.Context, snap Snapshot, base time.Time, r io
 			defer old.Close()
 		}
 	}
-	patch := func(root *os.Root, h *tar.Header, r io.Reader) error { return patchCopy(old, root, h, r, s.checkRoom) }
+	patch := func(root *os.Root, h *tar.Header, r io.Reader) error { return patchCopy(old, root, h, r, s.CheckRoom) }
 	if err == nil {
-		err = s.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, s.checkRoom}, to, old, patch) })
+		err = s.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, s.CheckRoom}, to, old, patch) })
 	}
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("receive snapshot of volume %s: %w", snap.Volume, err)
@@ -245,6 +245,9 @@ func (s *Store) SetAside(name, why string) (Snapshot, error) {
 func (s *Store) setAsideLocked(info Info, why string) (Snapshot, error) {
 	if len(info.Users) > 0 {
 		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s", info.Name, info.Users[0])
+	}
+	if s.Linked(info.Name) {
+		return Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "the replicated volume %s is still mounted", info.Name)
 	}
 	if len(info.DriverOpts) > 0 {
 		return Snapshot{}, s.removeLocked(info.Name) // its data is elsewhere and stays there

@@ -222,6 +222,10 @@ func (n *Node) PowerOff() {
 	for _, l := range n.links {
 		l.unplug()
 	}
+	// The last process in the namespace would unmount its file systems. A storage process would then wait for itself.
+	if mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", n.init.Process.Pid)); err == nil {
+		defer mounts.Close()
+	}
 	n.init.Process.Kill() //nolint:errcheck // it may be gone already
 	n.stdin.Close()
 	if n.disk != nil {

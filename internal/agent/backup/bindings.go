@@ -14,7 +14,7 @@ import (
 func (k *Manager) reportBindings(ctx context.Context, _ *store.Snapshot) {
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
 		for _, h := range snap.VolumeBindings.All("") {
-			if h.Node != k.Node {
+			if h.Node != k.Node || h.Replicated {
 				continue
 			}
 			if seen := k.observe(*h); seen != *h {

@@ -42,7 +42,7 @@ func (k *Manager) followMoves(ctx context.Context) error {
 	for snap := k.State.Snapshot(); ; {
 		active := map[string]bool{}
 		for _, m := range snap.Moves.All("") {
-			if active[m.ID] = m.Active(); m.Active() && m.To == k.Node && running[m.ID] == nil {
+			if active[m.ID] = m.Active(); m.Active() && m.Kind == holdfast.MoveFiles && m.To == k.Node && running[m.ID] == nil {
 				ctx, cancel := context.WithCancel(ctx)
 				running[m.ID] = cancel
 				receiving.Go(func() { k.receive(ctx, *m) })
@@ -263,7 +263,7 @@ func (k *Manager) sendPass(w http.ResponseWriter, r *http.Request, node string, 
 	}
 	name := r.PathValue("volume")
 	m := k.State.Snapshot().MoveOf(name)
-	if m == nil || m.From != k.Node || m.To != node || last && m.Phase != holdfast.MoveFinishing {
+	if m == nil || m.Kind != holdfast.MoveFiles || m.From != k.Node || m.To != node || last && m.Phase != holdfast.MoveFinishing {
 		http.Error(w, "the volume is not moving to the requesting node", http.StatusForbidden)
 		return
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/loopdev"
 )
 
 // images mounts each image file once and shares the mount among containers.
@@ -68,7 +69,7 @@ func (im *images) mount(file string, id imageID, f *os.File) (*imageMount, error
 	m := &imageMount{id: id, point: filepath.Join(im.dir, hex.EncodeToString(sum[:8]))}
 	fd, err := newFS("erofs", unix.MOUNT_ATTR_RDONLY, "source", fdPath(int(f.Fd())), "ro", "")
 	if errors.Is(err, unix.ENOTBLK) { // before Linux 6.12 a file needs a loop device
-		if m.loop, err = attachLoop(f); err == nil {
+		if m.loop, err = loopdev.Attach(f, unix.LO_FLAGS_READ_ONLY, 0); err == nil {
 			fd, err = newFS("erofs", unix.MOUNT_ATTR_RDONLY, "source", m.loop.Name(), "ro", "")
 		}
 	}
@@ -123,33 +124,4 @@ func (im *images) drop(m *imageMount) error {
 		return fmt.Errorf("unmount image: %w", err)
 	}
 	return os.Remove(m.point)
-}
-
-// attachLoop returns a loop device backed by f that detaches itself after its last use.
-func attachLoop(f *os.File) (*os.File, error) {
-	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
-	if err != nil {
-		return nil, fmt.Errorf("open loop control: %w", err)
-	}
-	defer control.Close()
-	for range 32 {
-		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
-		if err != nil {
-			return nil, fmt.Errorf("get free loop device: %w", err)
-		}
-		loop, err := os.OpenFile(fmt.Sprintf("/dev/loop%d", n), os.O_RDONLY, 0)
-		if err != nil {
-			return nil, fmt.Errorf("open loop device: %w", err)
-		}
-		config := unix.LoopConfig{Fd: uint32(f.Fd())}
-		config.Info.Flags = unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_AUTOCLEAR
-		if err = unix.IoctlLoopConfigure(int(loop.Fd()), &config); err == nil {
-			return loop, nil
-		}
-		loop.Close()
-		if !errors.Is(err, unix.EBUSY) { // EBUSY means another process took the device
-			return nil, fmt.Errorf("set up loop device: %w", err)
-		}
-	}
-	return nil, holdfast.Errorf(holdfast.ErrUnavailable, "no free loop device")
 }

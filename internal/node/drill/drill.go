@@ -24,6 +24,7 @@ import (
 type Config struct {
 	SessionSocket string // the session store's admin socket
 	GatewaySocket string // the gateway's admin socket
+	StorageSocket string // the storage process's admin socket
 	EpochFile     string // removed, so that the next agent does not resume the lease
 	Supervisor    supervisor.Config
 	Keepalived    *ingress.Keepalived
@@ -61,6 +62,7 @@ func (cfg Config) StayDead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, dead)
 	defer cancel()
 	err = errors.Join(
+		subprocess.KillListener(ctx, cfg.StorageSocket),
 		subprocess.KillListener(ctx, cfg.SessionSocket), subprocess.KillListener(ctx, cfg.GatewaySocket), cfg.killReplicas(ctx),
 		cfg.Keepalived.Stop(ctx), os.RemoveAll(cfg.EpochFile),
 	)

@@ -4,17 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net"
-	"os"
-	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
-	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/internal/node/sideport"
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -34,18 +30,9 @@ type peers struct {
 	state host.State
 	serve func(stream string, conn net.Conn)
 
-	endpoint  atomic.Pointer[endpoint] // nil without credentials
-	fallbacks sync.Map                 // *fallback by node ID
-	inbound   sync.Map                 // stream name by *cluster.Conn
-}
-
-// endpoint is the store's port under one key, set of CAs and address. All its streams end with it.
-type endpoint struct {
-	cluster.Listener
-	address string // the agent's --listen
-	port    net.Listener
-	life    context.Context
-	end     context.CancelFunc
+	port      sideport.Port
+	fallbacks sync.Map // *fallback by node ID
+	inbound   sync.Map // stream name by *cluster.Conn
 }
 
 // fallback records that a node's agent is reachable and its store's port is not.
@@ -67,7 +54,7 @@ func authorize(snap *store.Snapshot, id cluster.Identity, stream string) error {
 
 // run keeps the port open and disconnects peers that have lost their access, until ctx is done.
 func (p *peers) run(ctx context.Context) {
-	defer p.close()
+	defer p.port.Close()
 	var refreshed time.Time
 	for reported := ""; ctx.Err() == nil; {
 		if time.Since(refreshed) >= reviewEvery {
@@ -92,50 +79,13 @@ func (p *peers) run(ctx context.Context) {
 	}
 }
 
-func (p *peers) close() {
-	if e := p.endpoint.Swap(nil); e != nil {
-		if e.end(); e.port != nil {
-			e.port.Close() // now, so that a successor can bind it
-		}
-	}
-}
-
-// refresh applies the credentials and the address that the agent has last written.
 func (p *peers) refresh(ctx context.Context) error {
-	creds, err := cluster.ReadCredentials(membership.Config{DataDir: p.cfg.DataDir}.ClusterDir())
-	if errors.Is(err, holdfast.ErrNotFound) { // the node has left its cluster
-		p.close()
-	}
-	if err != nil {
-		return err
-	}
-	address, err := os.ReadFile(p.cfg.listenFile())
-	if err != nil {
-		return err
-	}
-	e := p.endpoint.Load()
-	if e == nil || e.address != string(address) || !e.Credentials.Follow(creds) {
-		p.close()
-		e = &endpoint{address: string(address), Listener: cluster.Listener{
-			Credentials: creds, Log: p.cfg.Log, Streams: streams(p.accept),
+	return p.port.Refresh(ctx, sideport.Config{
+		DataDir: p.cfg.DataDir, ListenFile: p.cfg.ListenFile(), Offset: cluster.SessionPortOffset, Listener: cluster.Listener{
+			Log: p.cfg.Log, Streams: streams(p.accept),
 			Admit: func(id cluster.Identity) error { return authorize(p.state.Snapshot(), id, host.ClientStream) },
-		}}
-		e.life, e.end = context.WithCancel(ctx)
-		p.endpoint.Store(e)
-	}
-	if e.port != nil || e.address == "off" {
-		return nil
-	}
-	ip, port, _ := net.SplitHostPort(e.address)
-	number, err := strconv.Atoi(port)
-	if err != nil || number+cluster.SessionPortOffset > math.MaxUint16 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "--listen %s leaves no port for the session store: choose a lower one", e.address)
-	}
-	if e.port, err = cluster.Listening.Listen(ctx, "tcp", net.JoinHostPort(ip, strconv.Itoa(number+cluster.SessionPortOffset))); err != nil {
-		return err
-	}
-	go e.Serve(e.life, e.port) //nolint:errcheck // it retries until the port is closed
-	return nil
+		},
+	})
 }
 
 // streams returns the handlers of a cluster.Listener that pass both kinds of stream to serve.
@@ -156,7 +106,7 @@ func (p *peers) accept(_ context.Context, stream string, conn *cluster.Conn) {
 
 // dial opens a stream to another node's store, through that node's agent if the store's port is unreachable.
 func (p *peers) dial(ctx context.Context, node, stream string) (conn net.Conn, err error) {
-	e := p.endpoint.Load()
+	e := p.port.Endpoint()
 	if e == nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the session store has no credentials")
 	}
@@ -165,7 +115,7 @@ func (p *peers) dial(ctx context.Context, node, stream string) (conn net.Conn, e
 	}
 	if !errors.Is(err, context.DeadlineExceeded) { // behind a firewall, every client would wait for the timeout
 		if conn, err = p.dialStore(ctx, e, node, stream); err == nil {
-			return closeWith(e.life, conn), nil
+			return sideport.CloseWith(e.Life, conn), nil
 		}
 	}
 	conn, failed := p.dialPort(ctx, e, node, stream, 0)
@@ -173,32 +123,30 @@ func (p *peers) dial(ctx context.Context, node, stream string) (conn net.Conn, e
 		return nil, errors.Join(err, failed)
 	}
 	if f := p.fallBack(e, node, err); stream == host.PeerStream {
-		return closeWith(f.life, conn), nil // Raft then reconnects directly; a client would see an error
+		return sideport.CloseWith(f.life, conn), nil // Raft then reconnects directly; a client would see an error
 	}
-	return closeWith(e.life, conn), nil
+	return sideport.CloseWith(e.Life, conn), nil
 }
 
-func (p *peers) dialStore(ctx context.Context, e *endpoint, node, stream string) (net.Conn, error) {
+func (p *peers) dialStore(ctx context.Context, e *sideport.Endpoint, node, stream string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	return p.dialPort(ctx, e, node, stream, cluster.SessionPortOffset)
 }
 
 // dialPort dials the port at offset from a node's cluster port.
-func (p *peers) dialPort(ctx context.Context, e *endpoint, node, stream string, offset int) (net.Conn, error) {
+func (p *peers) dialPort(ctx context.Context, e *sideport.Endpoint, node, stream string, offset int) (net.Conn, error) {
 	snap := p.state.Snapshot()
 	n, ok := snap.Nodes.Get(node)
 	if !ok || !host.TakesPart(snap, node) {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s stores no sessions", node)
 	}
-	address := net.JoinHostPort(n.Address.String(), strconv.Itoa(int(n.Port)+offset))
-	dialer := cluster.Dialer{Credentials: e.Credentials, Address: func(string) (string, error) { return address, nil }}
-	return dialer.Dial(ctx, node, stream)
+	return e.Dial(ctx, n, offset, stream)
 }
 
 // fallBack returns the fallback for node, which lasts until its store's port responds or is no longer needed.
-func (p *peers) fallBack(e *endpoint, node string, cause error) *fallback {
-	life, end := context.WithCancel(e.life)
+func (p *peers) fallBack(e *sideport.Endpoint, node string, cause error) *fallback {
+	life, end := context.WithCancel(e.Life)
 	f, known := p.fallbacks.LoadOrStore(node, &fallback{time.Now(), cause, life})
 	if known {
 		end()
@@ -229,21 +177,3 @@ func (p *peers) relayed(atLeast time.Duration) (nodes []string) {
 	}
 	return nodes
 }
-
-// closeWith returns a connection that closes when ctx is done.
-func closeWith(ctx context.Context, conn net.Conn) net.Conn {
-	return &scopedConn{conn, context.AfterFunc(ctx, func() { conn.Close() })}
-}
-
-type scopedConn struct {
-	net.Conn
-	stop func() bool
-}
-
-func (c *scopedConn) Close() error {
-	c.stop()
-	return c.Conn.Close()
-}
-
-// Fits lets the host write without a goroutine.
-func (c *scopedConn) Fits(n int) bool { return cluster.Fits(c.Conn, n) }

@@ -135,7 +135,7 @@ func TestPeersLoseTheirAccess(t *testing.T) {
 
 	l.put(&holdfast.Incarnations{App: "shop", Service: "cart", ByNode: map[string]uint64{"b": 1}})
 	raft, client := l.connect(b, host.PeerStream), l.connect(b, host.ClientStream)
-	l.put(&holdfast.Principal{Identity: "node/b", KeyDigest: b.endpoint.Load().Credentials.Identity().KeyDigest, Removed: time.Now()})
+	l.put(&holdfast.Principal{Identity: "node/b", KeyDigest: b.port.Endpoint().Credentials.Identity().KeyDigest, Removed: time.Now()})
 	l.awaitClosed(raft)
 	l.awaitClosed(client)
 	l.expectRefused(b, host.ClientStream)

@@ -56,14 +56,15 @@ func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "se
 
 func (cfg Config) inboundSocket() string { return filepath.Join(cfg.RunDir, "session-in.sock") }
 
-func (cfg Config) listenFile() string { return filepath.Join(cfg.RunDir, "session-listen") }
+// ListenFile returns the file that SetListen writes.
+func (cfg Config) ListenFile() string { return filepath.Join(cfg.RunDir, "session-listen") }
 
 // SetListen tells the store the agent's --listen, from which it derives its own address.
 func (cfg Config) SetListen(address string) error {
-	if old, err := os.ReadFile(cfg.listenFile()); err == nil && string(old) == address {
+	if old, err := os.ReadFile(cfg.ListenFile()); err == nil && string(old) == address {
 		return nil // an agent must be able to restart on a full disk
 	}
-	return durable.Write(cfg.listenFile(), []byte(address))
+	return durable.Write(cfg.ListenFile(), []byte(address))
 }
 
 // handoverSocket is where the store's process waits for its successor.

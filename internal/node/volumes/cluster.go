@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/server/forward"
 	"github.com/holdfast/holdfast/internal/store"
@@ -125,6 +126,19 @@ func (v allVolumes) Remove(ctx context.Context, name string) error {
 	snap := v.state.Snapshot()
 	if db := snap.DatabaseIn(name); db != nil && db.Service != "" {
 		return holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by database %s: remove that service first", name, db.Service)
+	}
+	if snap.ReplicatedVolume(name) != nil {
+		removed := false
+		err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+			actions, err := plan.RemoveCopies(snap, name, tx.Now())
+			plan.Apply(tx, actions)
+			h, bound := snap.VolumeBindings.Get(name)
+			removed = !bound || h.Replicated
+			return err
+		})
+		if err != nil || removed {
+			return err
+		}
 	}
 	if err := v.removeStandbys(ctx, snap, name); err != nil {
 		return err

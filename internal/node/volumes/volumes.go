@@ -126,7 +126,7 @@ func (v Local) awaitReleased(ctx context.Context, name string) error {
 func (v Local) unbind(ctx context.Context, names ...string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		for _, name := range names {
-			if h := snap.BindingOn(name, v.node); h.Node == v.node {
+			if h := snap.BindingOn(name, v.node); h.Node == v.node && !h.Replicated {
 				tx.Delete(&h)
 			}
 		}
@@ -315,7 +315,7 @@ func (v Local) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo,
 // nodeIsGone reports whether a volume is bound to a node that is both removed and dead.
 func nodeIsGone(snap *store.Snapshot, name string) bool {
 	h, ok := snap.VolumeBindings.Get(name)
-	return ok && snap.Removed(h.Node) && snap.NodeStatus(h.Node).Dead()
+	return ok && !h.Replicated && snap.Removed(h.Node) && snap.NodeStatus(h.Node).Dead()
 }
 
 // bindHere binds a volume that a user has created or imported to this node, so that its app is

@@ -21,7 +21,7 @@ func (s *stepper) assess() {
 		return
 	}
 	if db.Risk, db.LastStandby, db.Remedies = risk, last, remedies; len(s.Changes) == 0 {
-		s.change("", risk, "assess database %s", db.Service)
+		s.change("", risk, "assess %s", s.subject())
 	}
 }
 
@@ -65,8 +65,14 @@ func (s *stepper) remedies() (all []holdfast.DatabaseRemedy) {
 	add := func(when, format string, args ...any) {
 		all = append(all, holdfast.DatabaseRemedy{When: when, Command: "holdfast " + fmt.Sprintf(format, args...)})
 	}
+	alone, restore, promote := "scale "+db.Service+"=1", "db restore "+db.Service+" --key FILE", "db promote "+db.Service+" --node"
+	without, volume := "to continue without a standby", db.Engine == holdfast.BlockEngine
+	if volume {
+		without, alone = without+", after setting durability: preferred", "up"
+		restore, promote = "volume rm "+db.Volume, "volume recover "+db.Volume+" --on"
+	}
 	restart := func(m Member) {
-		if member := db.Member(m.Node); member != nil {
+		if member := db.Member(m.Node); member != nil && !volume { // the agent replaces a stuck storage process
 			add("if the member on node "+m.Name+" makes no progress", "kill %s.%d", db.Service, member.Slot)
 		}
 	}
@@ -76,7 +82,7 @@ func (s *stepper) remedies() (all []holdfast.DatabaseRemedy) {
 		return nil // Step asks to be woken when these end
 	case !sealing && (db.Open || db.Replica != "" || db.SystemID == ""):
 		if !db.Alone.IsZero() {
-			add("to continue without a standby", "scale %s=1", db.Service)
+			add(without, "%s", alone)
 		}
 		if !db.Open && db.Replica != "" {
 			restart(s.member(db.Primary))
@@ -91,13 +97,13 @@ func (s *stepper) remedies() (all []holdfast.DatabaseRemedy) {
 	}
 	candidates := slices.DeleteFunc(slices.Clone(s.in.Members), func(m Member) bool { return m.Replica == "" || !CanForce(m.Status.State) })
 	if len(candidates) == 0 {
-		add("if no member with a copy returns", "db restore %s --key FILE", db.Service)
+		add("if no member with a copy returns", "%s", restore)
 		return all
 	}
 	best := slices.MinFunc(candidates, func(a, b Member) int {
 		return cmp.Or(trueFirst(s.electable(a), s.electable(b)), trueFirst(s.reached(a, holdfast.MemberSealed), s.reached(b, holdfast.MemberSealed)), s.preference(a, b))
 	})
-	add("to promote a member although commits may be lost", "db promote %s --node %s", db.Service, best.Name)
+	add("to promote a member although commits may be lost", "%s %s", promote, best.Name)
 	return all
 }
 

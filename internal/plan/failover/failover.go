@@ -1,5 +1,5 @@
-// Package failover decides which member of a replicated database is the primary. It is pure, knows no database engine, and
-// imports only the root package.
+// Package failover decides which member of a replicated database is the primary. A replicated volume counts as a database whose
+// commits are flushes. The package is pure, knows no database engine, and imports only the root package.
 //
 // # Safety
 //
@@ -86,12 +86,12 @@ func Step(db holdfast.Database, in Input) Result {
 	s.db = &s.Database
 	if db.Forced != "" && (in.Stopped || !s.member(db.Forced).canSeal()) { // the operator decided for the situation then
 		s.db.Forced = ""
-		s.change(holdfast.DatabaseUnavailable, "the chosen member is not running", "cancel the forced promotion of database %s", db.Service)
+		s.change(holdfast.DatabaseUnavailable, "the chosen member is not running", "cancel the forced promotion of %s", s.subject())
 	}
 	for _, m := range in.Members {
 		if m.Status.Epoch > s.db.Epoch && m.Status.Epoch < epochLimit { // it would ignore all orders
 			s.db.Epoch = m.Status.Epoch + 1
-			s.change("", "node "+m.Name+" has seen a later one", "advance the epoch of database %s", db.Service)
+			s.change("", "node "+m.Name+" has seen a later one", "advance the epoch of %s", s.subject())
 		}
 	}
 	switch {
@@ -142,6 +142,14 @@ func (s *stepper) change(event holdfast.EventType, reason, format string, args .
 	s.Changes = append(s.Changes, Change{Event: event, Text: fmt.Sprintf(format, args...), Reason: reason})
 }
 
+// subject names the database in messages.
+func (s *stepper) subject() string {
+	if s.db.Engine == holdfast.BlockEngine {
+		return "volume " + s.db.Volume
+	}
+	return "database " + s.db.Service
+}
+
 // member returns the member on node. A voter may have been removed from the members.
 func (s *stepper) member(node string) Member {
 	if i := slices.IndexFunc(s.in.Members, func(m Member) bool { return m.Node == node }); i >= 0 {
@@ -185,7 +193,7 @@ func (s *stepper) enter(phase holdfast.DatabasePhase, reason string) {
 func (s *stepper) explain(event holdfast.EventType, reason string) {
 	if s.db.Reason != reason {
 		s.db.Reason = reason
-		s.change(event, reason, "database %s is unavailable", s.db.Service)
+		s.change(event, reason, "%s is unavailable", s.subject())
 	}
 }
 
@@ -195,10 +203,10 @@ func (s *stepper) stop() {
 	case db.Phase == holdfast.DatabasePromoting || db.Phase == holdfast.DatabaseDemoting:
 		s.enter(holdfast.DatabaseSealing, "the service was stopped while its primary changed")
 		db.Replica, db.Successor = "", ""
-		s.change("", db.Reason, "seal the members of database %s", db.Service)
+		s.change("", db.Reason, "seal the members of %s", s.subject())
 	case db.Replica != "":
 		db.Replica, db.Open, db.Successor, db.Alone, db.Reason = "", false, "", time.Time{}, "the service is stopped"
-		s.change("", db.Reason, "close database %s", db.Service)
+		s.change("", db.Reason, "close %s", s.subject())
 	}
 }
 
@@ -227,11 +235,11 @@ func (s *stepper) lead() {
 		return
 	case db.Replica == "":
 		db.Replica, db.Reason = primary.Replica, "the primary is starting"
-		s.change("", "", "run the primary of database %s in replica %s", db.Service, db.Replica)
+		s.change("", "", "run the primary of %s in replica %s", s.subject(), db.Replica)
 	}
 	if port := primary.Status.Port; port != 0 && port != db.Port {
 		db.Port = port
-		s.change("", "", "replicate database %s from port %d", db.Service, port)
+		s.change("", "", "replicate %s from port %d", s.subject(), port)
 	}
 	confirmed := s.reached(primary, holdfast.MemberPrimary)
 	if confirmed {
@@ -271,7 +279,7 @@ func (s *stepper) confirm(st holdfast.MemberStatus) {
 			why, db.Phase, db.Since = fmt.Sprintf("promoted to timeline %d", db.Timeline), holdfast.DatabaseActive, s.in.Now
 		}
 		db.Open, db.Reason = true, ""
-		s.change(holdfast.DatabaseOpened, why, "the primary of database %s is on node %s", db.Service, s.member(db.Primary).Name)
+		s.change(holdfast.DatabaseOpened, why, "the primary of %s is on node %s", s.subject(), s.member(db.Primary).Name)
 	}
 	if protected := len(db.Sync) > 0; protected != db.Protected || !slices.Equal(db.Voters, db.Sync) {
 		var event holdfast.EventType
@@ -279,7 +287,7 @@ func (s *stepper) confirm(st holdfast.MemberStatus) {
 			event = holdfast.DatabaseProtected
 		}
 		db.Voters, db.Protected = db.Sync, protected
-		s.change(event, "synchronous standbys: "+cmp.Or(s.names(db.Sync), "none"), "database %s stores each commit on %d nodes", db.Service, 1+min(len(db.Sync), 1))
+		s.change(event, "synchronous standbys: "+cmp.Or(s.names(db.Sync), "none"), "%s stores each commit on %d nodes", s.subject(), 1+min(len(db.Sync), 1))
 	}
 }
 
@@ -314,7 +322,7 @@ func (s *stepper) chooseSync() bool {
 	}
 	if len(want) > 0 && !db.Alone.IsZero() {
 		db.Alone = time.Time{}
-		s.change("", "", "database %s has a standby again", db.Service)
+		s.change("", "", "%s has a standby again", s.subject())
 	}
 	switch {
 	case len(want) > 0 && !db.Open: // the others are probably about to connect
@@ -336,9 +344,9 @@ func (s *stepper) chooseSync() bool {
 	db.Sync, db.Voters = want, union(db.Voters, want)
 	if len(want) == 0 && db.Protected {
 		db.Protected, db.Alone = false, time.Time{}
-		s.change(holdfast.DatabaseUnprotected, why, "database %s stores commits on one node only, and cannot fail over", db.Service)
+		s.change(holdfast.DatabaseUnprotected, why, "%s stores commits on one node only, and cannot fail over", s.subject())
 	} else {
-		s.change("", why, "set the synchronous standbys of database %s to [%s]", db.Service, s.names(want))
+		s.change("", why, "set the synchronous standbys of %s to [%s]", s.subject(), s.names(want))
 	}
 	return true
 }
@@ -352,7 +360,7 @@ func (s *stepper) giveUpOnStandbys() bool {
 			event = holdfast.DatabaseBlocked
 		}
 		db.Alone = s.in.Now
-		s.change(event, "no standby is streaming", "commits on database %s wait for a standby", db.Service)
+		s.change(event, "no standby is streaming", "commits on %s wait for a standby", s.subject())
 	}
 	return s.in.Durability == holdfast.DurabilityPreferred && s.due(db.Alone.Add(preferredGrace))
 }
@@ -365,7 +373,7 @@ func (s *stepper) switchOver(primary Member) {
 	case db.Successor != "" && slices.Contains(ready, db.Successor) && db.Protected:
 		s.demote("switchover to node " + s.member(db.Successor).Name)
 	case db.Successor != "":
-		s.change(holdfast.DatabaseSwitchover, "node "+s.member(db.Successor).Name+" is no longer a synchronous standby", "cancel the switchover of database %s", db.Service)
+		s.change(holdfast.DatabaseSwitchover, "node "+s.member(db.Successor).Name+" is no longer a synchronous standby", "cancel the switchover of %s", s.subject())
 		db.Successor = ""
 	case !db.Protected:
 	case primary.Leaving:
@@ -385,12 +393,12 @@ func (s *stepper) announce(candidates []string, why string) {
 	}
 	s.db.Epoch++
 	s.db.Successor = candidates[0]
-	s.change(holdfast.DatabaseSwitchover, why, "switch database %s over to node %s", s.db.Service, s.member(candidates[0]).Name)
+	s.change(holdfast.DatabaseSwitchover, why, "switch %s over to node %s", s.subject(), s.member(candidates[0]).Name)
 }
 
 func (s *stepper) demote(why string) {
 	s.enter(holdfast.DatabaseDemoting, why)
-	s.change("", why, "shut down the primary of database %s", s.db.Service)
+	s.change("", why, "shut down the primary of %s", s.subject())
 }
 
 // awaitDemotion lets the old primary send the rest of its log before the standbys are sealed, so that it need not rewind.
@@ -399,14 +407,14 @@ func (s *stepper) awaitDemotion() {
 	if s.reached(primary, holdfast.MemberDemoted) || s.failure(primary) != "" || s.due(s.db.Since.Add(demoteTimeout)) {
 		s.enter(holdfast.DatabaseSealing, s.db.Reason)
 		s.db.Replica = ""
-		s.change("", s.db.Reason, "seal the members of database %s", s.db.Service)
+		s.change("", s.db.Reason, "seal the members of %s", s.subject())
 	}
 }
 
 func (s *stepper) seal(why string) {
 	s.enter(holdfast.DatabaseSealing, why)
 	s.db.Replica, s.db.Successor, s.db.FailedOver = "", "", s.in.Now
-	s.change(holdfast.DatabaseFailover, why, "fail database %s over", s.db.Service)
+	s.change(holdfast.DatabaseFailover, why, "fail %s over", s.subject())
 }
 
 // elect promotes the most advanced sealed member, once that is known to lose no acknowledged commit.
@@ -503,9 +511,9 @@ func (s *stepper) promote(chosen Member, sealed []Member, why string) {
 	s.enter(holdfast.DatabasePromoting, "node "+chosen.Name+" is being promoted, and waits for a standby")
 	db.Timeline++
 	db.Primary, db.Replica, db.Floor, db.Successor, db.Forced = chosen.Node, chosen.Replica, at, "", ""
-	s.change(holdfast.DatabasePromoted, why+" (at "+db.Engine.Position(at)+")", "promote the member of database %s on node %s", db.Service, chosen.Name)
+	s.change(holdfast.DatabasePromoted, why+" (at "+db.Engine.Position(at)+")", "promote the member of %s on node %s", s.subject(), chosen.Name)
 	if len(sync) == 0 && db.Protected {
-		s.change(holdfast.DatabaseUnprotected, "it has no other member", "database %s stores commits on one node only, and cannot fail over", db.Service)
+		s.change(holdfast.DatabaseUnprotected, "it has no other member", "%s stores commits on one node only, and cannot fail over", s.subject())
 	}
 	db.Sync, db.Voters, db.Protected = sync, sync, len(sync) > 0
 }

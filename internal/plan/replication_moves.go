@@ -1,0 +1,161 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan/failover"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Switchovers and conversions are moves: they prepare while the services run, stop them, and finish.
+
+// retryMoveAfter is how long the planner starts no move of a volume after one has failed or was canceled.
+const retryMoveAfter = 30 * time.Second
+
+// startNextMove converts the volumes that need it, brings the primaries to one node, or takes them off a node that is unsuitable.
+func (g *volumeGroup) startNextMove() {
+	for _, m := range g.snap.Moves.All("") {
+		if len(intersect(m.Volumes, g.volumes)) > 0 && (m.Active() || m.Phase == holdfast.MoveFailed && !g.apart() && !g.due(m.Ended.Add(retryMoveAfter))) {
+			return
+		}
+	}
+	var next *holdfast.Move
+	var reason string
+	for _, volume := range g.volumes {
+		rv := g.snap.ReplicatedVolume(volume)
+		if rv == nil || !rv.Open || g.boundNode(volume) != rv.Primary || g.nodeStatus(rv.Primary).Dead() {
+			return
+		}
+		switch kind, to, why := g.neededMove(rv); {
+		case why == "":
+		case next == nil:
+			next, reason = g.newMoveOf(kind, []string{volume}, rv.Primary, to), why
+		case kind == next.Kind && rv.Primary == next.From:
+			next.Volumes = append(next.Volumes, volume)
+		}
+	}
+	if next != nil {
+		g.add(g.startMove(next, reason))
+	}
+}
+
+// apart reports whether replicated volumes are on different nodes, which keeps their services from starting.
+func (g *volumeGroup) apart() bool {
+	return slices.ContainsFunc(g.volumes, func(volume string) bool { return g.snap.IsReplicated(volume) && g.boundNode(volume) != g.home })
+}
+
+// neededMove returns the move that rv needs, and why; "" if it needs none.
+func (g *volumeGroup) neededMove(rv *holdfast.ReplicatedVolume) (kind holdfast.MoveKind, to, why string) {
+	suitable := func(node string) bool {
+		return slices.Contains(g.hosts, node) && !g.nodeStatus(node).Drained && !g.nodeStatus(node).Dead()
+	}
+	switch inUse, wanted := g.snap.IsReplicated(rv.Volume), g.wanted[rv.Volume] != nil; {
+	case !inUse && wanted && len(g.services) > 0 && g.whyFixed(rv.Volume) == "":
+		return holdfast.MoveToReplicated, rv.Primary, "it has x-holdfast.replicas"
+	case !inUse:
+	case rv.Primary != g.home && suitable(g.home):
+		return holdfast.MoveSwitchover, g.home, "its services also use a volume there"
+	case !wanted:
+		return holdfast.MoveToLocal, rv.Primary, "it no longer has x-holdfast.replicas"
+	case !suitable(rv.Primary):
+		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return suitable(node) && g.fits(node) }); i >= 0 {
+			return holdfast.MoveSwitchover, rv.Sync[i], "its node is drained, or may not run its services"
+		}
+	}
+	return "", "", ""
+}
+
+// canSwitchOver reports whether a drain of its node would move a volume without being asked to.
+func canSwitchOver(snap *store.Snapshot, volume string) bool {
+	rv := snap.ReplicatedVolume(volume)
+	return rv != nil && snap.IsReplicated(volume) && slices.ContainsFunc(rv.Sync, func(node string) bool { return !snap.NodeStatus(node).Drained })
+}
+
+// moveDone returns the last phase of m in which its first node has done its part for rv, or "".
+func (p *planner) moveDone(rv *holdfast.ReplicatedVolume, m *holdfast.Move) holdfast.MovePhase {
+	if mount := p.snap.CopyOn(rv, m.From).Mount; mount.Move == m.ID {
+		return mount.Done
+	}
+	return ""
+}
+
+// replicatedProgress derives the progress of a switchover or conversion from the volumes' records.
+func (p *planner) replicatedProgress(m *holdfast.Move) moveProgress {
+	all := moveProgress{copied: true, finished: true}
+	for _, volume := range m.Volumes {
+		one := p.progressOf(m, volume)
+		all = moveProgress{all.copied && one.copied, all.finished && one.finished, cmp.Or(all.failure, one.failure)}
+	}
+	return all
+}
+
+func (p *planner) progressOf(m *holdfast.Move, volume string) moveProgress {
+	fails := func(why string) moveProgress { return moveProgress{failure: why} }
+	rv, h := p.snap.ReplicatedVolume(volume), p.snap.BindingOn(volume, m.From)
+	if rv == nil || h.Node == "" || h.Replicated == (m.Kind == holdfast.MoveToReplicated) {
+		return fails("volume " + volume + " was removed meanwhile")
+	}
+	mount, current := p.snap.CopyOn(rv, m.From).Mount, slices.Contains(rv.Sync, m.To)
+	switch done := p.moveDone(rv, m); {
+	case rv.Primary != m.From && rv.Primary != m.To:
+		return fails("volume " + volume + " has failed over meanwhile")
+	case m.Kind == holdfast.MoveSwitchover && rv.Primary == m.To:
+		return moveProgress{copied: true, finished: h.Node == m.To}
+	case mount.Move == m.ID && mount.Error != "":
+		return fails(mount.Error)
+	case m.Kind != holdfast.MoveSwitchover:
+		return moveProgress{copied: done != "" && (m.Kind == holdfast.MoveToLocal || p.readyForData(rv)), finished: done == holdfast.MoveFinishing && rv.Open}
+	case p.nodeStatus(m.To).Drained, m.Exclusive() && rv.Open && (!current || !rv.Alone.IsZero() || p.snap.CopyOn(rv, m.To).Risk != ""):
+		return fails("node " + p.snap.NodeName(m.To) + " was drained, or its copy is no longer current")
+	}
+	return moveProgress{copied: rv.Open && current && rv.Alone.IsZero() && p.snap.CopyOn(rv, m.To).Risk == ""}
+}
+
+// forcePromotion implements Recover for a replicated volume.
+func forcePromotion(snap *store.Snapshot, rv holdfast.ReplicatedVolume, on string, empty bool) ([]Action, error) {
+	switch c := snap.CopyOn(&rv, on); {
+	case rv.Open:
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s has a primary on node %s: use holdfast volume move", rv.Volume, snap.NodeName(rv.Primary))
+	case empty:
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %[1]s is replicated: to start it empty, stop its services and run holdfast volume rm %[1]s", rv.Volume)
+	case on == "":
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s is replicated: choose the copy to promote with --on NODE; holdfast volume ls lists them", rv.Volume)
+	case rv.Member(on) == nil || snap.NodeStatus(on).Dead() || !failover.CanForce(c.State):
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "node %s has no usable copy of volume %s", snap.NodeName(on), rv.Volume)
+	case c.Partial:
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "the copy of volume %s on node %s was being resynchronized, and is inconsistent", rv.Volume, snap.NodeName(on))
+	}
+	rv.Forced = on
+	return []Action{volumeAction(rv, holdfast.VolumeRecovered, "promote the copy of volume "+rv.Volume+" on node "+snap.NodeName(on), "requested; this loses the writes that it lacks")}, nil
+}
+
+// RemoveCopies returns the actions that delete all replicated copies of a volume, and its binding if they hold its data. It returns
+// none for a volume without such copies, and ErrConflict while the volume is in use or moving.
+func RemoveCopies(snap *store.Snapshot, volume string, now time.Time) ([]Action, error) {
+	rv := snap.ReplicatedVolume(volume)
+	if rv == nil {
+		return nil, nil
+	}
+	if snap.MoveOf(volume) != nil {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %[1]s is moving: wait, or run holdfast volume move --cancel %[1]s", volume)
+	}
+	for _, svc := range snap.Services.All(rv.App + "/") { // during a failover it has no replicas
+		if rel, ok := snap.ReleaseOf(svc); ok && !svc.Removing && rel.Spec.Mode != holdfast.Job && svc.DesiredReplicas(&rel.Spec) > 0 &&
+			slices.Contains(localData(snap, rv.App, &rel.Spec).Volumes, volume) {
+			return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by service %s: stop it first", volume, svc.Name)
+		}
+	}
+	for id, r := range snap.Replicas.All(rv.App + "-") {
+		if st, ok := snap.Statuses.Get(id); r.Desired == holdfast.Run && (!ok || !st.State.Ended()) && slices.Contains(VolumesOf(snap, r), volume) {
+			return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s", volume, id)
+		}
+	}
+	a := removeCopies(*rv, "requested", now)
+	if a.allocates = true; snap.IsReplicated(volume) { // so that no replica is created meanwhile
+		a.deletes = []any{&holdfast.VolumeBinding{Volume: volume}}
+	}
+	return []Action{a}, nil
+}

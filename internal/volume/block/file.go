@@ -1,0 +1,94 @@
+package block
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// File is one of the sparse files of a copy. It is safe for concurrent use.
+type File interface {
+	io.ReaderAt
+	io.WriterAt
+	io.Closer
+	Sync() error
+	Punch(offset, length int64) error // frees a range, which then reads as zeros
+	Grow(size int64) error            // never shrinks the file
+	Evict()                           // drops cached content, so that reads reach the disk
+}
+
+// Dir returns a function that opens the files of the copy in dir, and durably creates what is missing.
+func Dir(dir string) func(name string) (File, error) {
+	return func(name string) (File, error) {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return nil, err
+		}
+		f, err := os.OpenFile(filepath.Join(dir, name), os.O_RDWR|os.O_CREATE|unix.O_NOATIME, 0o600)
+		if err != nil {
+			return nil, err
+		}
+		parent := filepath.Dir(dir)
+		if err := errors.Join(durable.SyncDir(dir), durable.SyncDir(parent), durable.SyncDir(filepath.Dir(parent))); err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+		return diskFile{f}, nil
+	}
+}
+
+type diskFile struct{ *os.File }
+
+// call keeps the descriptor open while do runs.
+func (f diskFile) call(op string, do func(fd int) error) error {
+	raw, err := f.SyscallConn()
+	if err == nil {
+		if closed := raw.Control(func(fd uintptr) { err = do(int(fd)) }); closed != nil {
+			err = closed
+		}
+	}
+	if err != nil {
+		return &os.PathError{Op: op, Path: f.Name(), Err: err}
+	}
+	return nil
+}
+
+// WriteAt starts the writeback of large writes, so that no flush has much to do.
+func (f diskFile) WriteAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.WriteAt(p, offset)
+	if err == nil && n >= 256<<10 {
+		err = f.call("write back", func(fd int) error { return unix.SyncFileRange(fd, offset, int64(n), unix.SYNC_FILE_RANGE_WRITE) })
+	}
+	return n, err
+}
+
+func (f diskFile) Sync() error { return f.call("sync", unix.Fdatasync) }
+
+func (f diskFile) Punch(offset, length int64) error {
+	return f.call("punch a hole in", func(fd int) error {
+		return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
+	})
+}
+
+func (f diskFile) Grow(size int64) error {
+	if info, err := f.Stat(); err != nil || info.Size() >= size {
+		return err
+	}
+	return f.Truncate(size)
+}
+
+func (f diskFile) Evict() {
+	_ = f.call("evict", func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) }) // it is only advice
+}
+
+// readSparse fills p from f, with zeros past its end.
+func readSparse(f File, p []byte, offset int64) error {
+	n, err := f.ReadAt(p, offset)
+	if clear(p[n:]); errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}

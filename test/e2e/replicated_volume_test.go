@@ -1,0 +1,243 @@
+package e2e
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/test/netlab"
+)
+
+var volumeFaults = flag.Int("volumefaults", 0, "number of faults in TestVolumeSurvivesFaults; 0 skips it")
+
+// volumeLab runs a server that appends notes to the first of its two volumes, on nodes that lose unflushed writes in a power cut.
+type volumeLab struct {
+	app
+	segment *netlab.Segment
+	writers []*noteWriter
+}
+
+const threeCopies = "x-holdfast: {replicas: 3, size: 1g}"
+
+func twoVolumeApp(t *testing.T, settings string) string {
+	return strings.Replace(notesApp(t, settings), `"data:/data"`, `"data:/data", "extra:/extra"`, 1) + "  extra: {" + settings + "}\n"
+}
+
+func newVolumeLab(t *testing.T, settings string) *volumeLab {
+	s := netlab.Cluster(t, 3)
+	for _, n := range s.Nodes {
+		n.LimitDisk("1g")
+		ownProgram(t, n)
+	}
+	startAll(t, s)
+	return &volumeLab{app: deploy(t, s.Nodes[0], twoVolumeApp(t, settings)), segment: s}
+}
+
+func (l *volumeLab) home() *netlab.Node { return l.hostOf("notes", l.segment.Nodes) }
+
+func volumePath(n *netlab.Node, volume, file string) string {
+	return filepath.Join(n.DataDir(), "volumes", "shop_"+volume, "_data", file)
+}
+
+func imagesOn(n *netlab.Node) []string {
+	images, _ := filepath.Glob(filepath.Join(n.DataDir(), "volumes/.copies/*/image"))
+	return images
+}
+
+// awaitSafe waits until the safety report does or does not promise that the service survives the loss of a node.
+func (l *volumeLab) awaitSafe(want bool) {
+	l.T.Helper()
+	l.Eventually(2*time.Minute, fmt.Sprint("the loss of a node is safe: ", want), func() error {
+		out := l.Try(l.dir, "safety", "notes").Out
+		for line := range strings.Lines(out) {
+			if strings.Contains(line, "a node is down") && strings.Contains(line, " yes ") == want {
+				return nil
+			}
+		}
+		time.Sleep(300 * time.Millisecond) // the CLI is expensive
+		return errors.New(out + l.Try(l.dir, "volume", "ls").Out)
+	})
+}
+
+// during writes notes through another node than spared while change runs, and checks that no note has ever been lost.
+func (l *volumeLab) during(what string, spared *netlab.Node, change func()) {
+	l.T.Helper()
+	l.Node = l.segment.Nodes[(slices.Index(l.segment.Nodes, spared)+1)%3]
+	notes, stop := writeNotes(l.Node)
+	notes.progress(l.app)
+	change()
+	notes.progress(l.app)
+	stop()
+	l.writers = append(l.writers, notes)
+	l.T.Logf("%s: the longest gap among %d notes was %v", what, len(notes.acked), notes.gap.Round(time.Millisecond))
+	stored := map[string]bool{}
+	for note := range strings.FieldsSeq(strings.ReplaceAll(l.mustGet("/note"), "\x00", "\n")) { // an unflushed append may leave zeros
+		stored[note] = true
+	}
+	for _, w := range l.writers {
+		for note := range w.acked {
+			if !stored[note] {
+				l.T.Fatalf("%s: note %s is lost", what, note)
+			}
+		}
+	}
+}
+
+// checkCopies checks with standard tools that all copies are identical and clean.
+func (l *volumeLab) checkCopies() {
+	l.T.Helper()
+	l.awaitSafe(true)
+	home := l.home()
+	for i, volume := range []string{"data", "extra"} {
+		func() {
+			point := filepath.Join(home.DataDir(), "volumes/.replicated/shop_"+volume)
+			home.Output("fsfreeze", "--freeze", point)
+			defer home.Output("fsfreeze", "--unfreeze", point)
+			l.Eventually(time.Minute, "the copies of "+volume+" are identical", func() (err error) {
+				for _, n := range l.segment.Nodes {
+					err = errors.Join(err, hasDataOf(imagesOn(n)[i], imagesOn(home)[i]), hasDataOf(imagesOn(home)[i], imagesOn(n)[i]))
+				}
+				return err
+			})
+			home.Output("e2fsck", "-fn", imagesOn(home)[i])
+		}()
+	}
+}
+
+// hasDataOf compares image with the allocated ranges of other.
+func hasDataOf(image, other string) error {
+	a, errA := os.Open(image)
+	b, errB := os.Open(other)
+	defer a.Close()
+	defer b.Close()
+	got, want := make([]byte, 1<<16), make([]byte, 1<<16)
+	at, err := int64(0), errors.Join(errA, errB)
+	for ; err == nil; at += int64(len(want)) {
+		if at, err = b.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+			return nil
+		}
+		n, _ := a.ReadAt(got, at)
+		if m, _ := b.ReadAt(want, at); string(got[:n]) != string(want[:m]) {
+			return fmt.Errorf("%s and %s differ near byte %d", image, other, at)
+		}
+	}
+	return err
+}
+
+func (l *volumeLab) cutAllPower() {
+	for _, n := range l.segment.Nodes {
+		n.PowerOff()
+	}
+	netlab.PowerOn(l.segment.Nodes...)
+}
+
+func TestReplicatedVolume(t *testing.T) {
+	t.Parallel()
+	l := newVolumeLab(t, "")
+	home := l.home()
+	l.during("conversion", home, func() {
+		l.write(twoVolumeApp(t, threeCopies))
+		l.run("up")
+		l.awaitSafe(true)
+	})
+	l.during("power cut", home, home.PowerOff)
+	l.awaitSafe(false)
+	netlab.PowerOn(home)
+	l.checkCopies()
+
+	home = l.home()
+	l.during("killed storage process", home, func() { unix.Kill(home.Process("storage"), unix.SIGKILL) })
+	l.awaitSafe(true)
+
+	home = l.home()
+	home.Output("sh", "-c", "echo unflushed >$0", volumePath(home, "extra", "file"))
+	l.during("drain", home, func() { l.run("node", "drain", home.Name) })
+	if next := l.home(); next == home || next.Output("cat", volumePath(next, "extra", "file")) != "unflushed\n" {
+		t.Fatalf("after a drain of %s, the service is on %s or lacks a file", home.Name, next.Name)
+	}
+	l.during("conversion back", home, func() {
+		l.write(twoVolumeApp(t, ""))
+		l.run("up")
+		l.awaitNoCopies()
+	})
+}
+
+func (l *volumeLab) awaitNoCopies() {
+	l.T.Helper()
+	for _, n := range l.segment.Nodes {
+		l.becomes("the copies on "+n.Name, "[]", func() (string, error) { return fmt.Sprint(imagesOn(n)), nil })
+	}
+}
+
+func TestReplicatedVolumeUpkeep(t *testing.T) {
+	variantOf(t, "TestReplicatedVolume")
+	next := buildOf(t, "v0.1.0")
+	t.Parallel()
+	l := newVolumeLab(t, threeCopies)
+	l.awaitSafe(true)
+	home, replica := l.home(), l.waitReady("notes", 1)[0].ID
+	process, standby := home.Process("storage"), l.segment.Nodes[(slices.Index(l.segment.Nodes, home)+2)%3]
+	l.during("agent crash", home, func() { home.KillAgent(); home.StartAgain() })
+	l.during("upgrade", home, func() { l.run("cluster", "upgrade", "--binary", next) })
+	l.awaitSafe(true)
+	l.during("power cut of a standby", standby, standby.PowerOff)
+	if now := l.waitReady("notes", 1)[0].ID; now != replica || home.Process("storage") == process {
+		t.Errorf("replica %s is now %s, or the storage process was not upgraded", replica, now)
+	}
+	netlab.PowerOn(standby)
+	l.awaitSafe(true)
+
+	l.during("file system error", home, func() {
+		device := strings.TrimSpace(home.Output("findmnt", "-no", "SOURCE", "-T", volumePath(home, "data", "notes")))
+		if err := os.WriteFile(filepath.Join("/sys/fs/ext4", filepath.Base(device), "trigger_fs_error"), []byte("test"), 0); err != nil {
+			t.Fatal(err)
+		}
+	})
+	l.checkCopies()
+	l.during("power cut of all nodes", home, l.cutAllPower)
+	l.checkCopies()
+	l.during("move", l.home(), func() { l.run("volume", "move", "shop_data") })
+
+	l.run("volume", "snapshot", "shop_data")
+	home = l.home()
+	home.Output("rm", volumePath(home, "data", "notes"))
+	l.run("stop")
+	l.run("volume", "restore", "shop_data")
+	l.run("start")
+	l.during("restore", home, func() {})
+	l.run("down")
+	l.run("up")
+	l.during("down and up", home, func() {})
+	l.run("down", "--volumes")
+	l.awaitNoCopies()
+}
+
+// Every third fault hits while the copies still recover from the previous one.
+func TestVolumeSurvivesFaults(t *testing.T) {
+	if *volumeFaults == 0 {
+		t.Skip("a long fault run: make volume-faults")
+	}
+	l := newVolumeLab(t, threeCopies)
+	l.awaitSafe(true)
+	storageFaults := []netlab.Kind{
+		netlab.ProcessDies("storage"), netlab.ProcessStops("storage"), netlab.ProcessHangs("storage"), netlab.Lasting(longFault, netlab.ProcessHangs("storage")),
+	}
+	for number, f := range randomFaults(l.segment, *faultSeed, *volumeFaults, storageFaults...) {
+		l.during(fmt.Sprintf("  fault %d, with the primary on %s", number, l.home().Name), f.Node, func() {
+			if f.Do(); number%10 == 0 {
+				l.cutAllPower()
+			}
+		})
+		if number%3 != 2 {
+			l.checkCopies()
+		}
+	}
+}
