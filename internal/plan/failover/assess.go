@@ -44,6 +44,8 @@ func (s *stepper) risk() string {
 			return "the standby on node " + m.Name + " is not streaming"
 		case m.Status.Risk != "":
 			return "the standby on node " + m.Name + " reports: " + m.Status.Risk
+		case slices.Contains(m.Unreachable, s.db.Primary) || slices.Contains(s.member(s.db.Primary).Unreachable, node): // its status may be outdated
+			return "the standby on node " + m.Name + " is cut off from the primary"
 		}
 		for _, other := range m.Unreachable {
 			if slices.Contains(s.db.Voters, other) { // the new primary would have no standby

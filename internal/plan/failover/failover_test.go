@@ -65,6 +65,15 @@ func TestStandbysMustReachEachOther(t *testing.T) {
 	}
 }
 
+// A standby that is cut off from the leader cannot report that it has stopped streaming.
+func TestUnreachableStandbyPromisesNoFailover(t *testing.T) {
+	db, in := healthy()
+	in.Members[0].Unreachable = []string{"c"}
+	if db = failover.Step(db, in).Database; db.CanFailOver() {
+		t.Errorf("got %+v", db)
+	}
+}
+
 func TestOneStandbyPromisesNoFailover(t *testing.T) {
 	for durability, want := range map[holdfast.DatabaseDurability]bool{"": false, holdfast.DurabilityPreferred: true} {
 		db, in := healthy()
