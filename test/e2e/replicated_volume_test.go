@@ -178,7 +178,7 @@ func (l *volumeLab) awaitNoCopies() {
 }
 
 func TestReplicatedVolumeUpkeep(t *testing.T) {
-	variantOf(t, "TestReplicatedVolume")
+	variantOf(t, TestReplicatedVolume)
 	next := buildOf(t, "v0.1.0")
 	t.Parallel()
 	l := newVolumeLab(t, threeCopies)
