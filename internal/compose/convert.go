@@ -21,6 +21,7 @@ func (l *loading) convert() *Project {
 	for _, f := range l.details.ConfigFiles {
 		out.Files = append(out.Files, f.Filename)
 	}
+	l.replication = l.defaultReplication()
 	all, rules := l.entries(), l.rulesAt(nil)
 	l.checkReferences(all)
 	files := map[string]holdfast.File{}
@@ -43,6 +44,7 @@ func (l *loading) convert() *Project {
 	for _, key := range sortedKeys(out.Deployment.Volumes) {
 		validate.Copies(rules.Key("volumes", key), key, out.Deployment.Volumes, out.Deployment.Services)
 	}
+	validate.ReplicatedVolumes(rules, &out.Deployment)
 	validate.Keyspaces(rules, &out.Deployment)
 	validate.Databases(rules, &out.Deployment)
 	for _, key := range sortedKeys(files) {

@@ -59,6 +59,7 @@ type Default struct {
 // Defaults are all values that Load fills in, in the order of the documentation.
 var Defaults = []Default{
 	{"volumes.*.x-holdfast.snapshots.keep, copies", fmt.Sprint(defaultKeep) + ", 0", ""},
+	{"volumes.*.x-holdfast.replicas, size, durability", fmt.Sprintf("1, %dg, required", holdfast.DefaultVolumeSize>>30), "the top-level `x-holdfast.volumes` changes these defaults"},
 	{"x-holdfast.kind", "inferred", "the reason is shown by `holdfast config --explain`"},
 	{"deploy.mode", "replicated", ""},
 	{"deploy.replicas, scale", "1", ""},

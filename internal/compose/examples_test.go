@@ -129,6 +129,8 @@ func TestSchemaOfWholeFile(t *testing.T) {
 		`{"volumes": {"data": {"x-holdfast": {"snapshots": {"every": "15m", "timezone": "UTC"}}}}}`:                      false,
 		`{"volumes": {"data": {"x-holdfast": {"snapshots": {"keep": 1}}}}}`:                                              false,
 		`{"volumes": {"data": {"x-holdfast": {"route": "/"}}}}`:                                                          false,
+		`{"x-holdfast": {"volumes": {"replicas": 3}}, "volumes": {"data": {"x-holdfast": {"size": "1t"}}}}`:              true,
+		`{"x-holdfast": {"volumes": {"replicas": 6}}}`:                                                                   false,
 		`{"services": {"web": {"imag": "web"}}}`:                                                                         false,
 		`{"jobs": {"a": {"image": "a", "triggers": {"manual": true}, "x-holdfast": {"go": "."}}}}`:                       true,
 		`{"jobs": {"a": {"image": "a", "triggers": {"manual": true}, "x-holdfast": {"route": "/"}}}}`:                    false,

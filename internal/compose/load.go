@@ -111,6 +111,8 @@ type loading struct {
 	project *types.Project // nil when merging failed
 	// expanded holds the volumes that a templated one stands for, by its key and then by theirs.
 	expanded map[string]map[string]holdfast.Volume
+
+	replication holdfast.Replication // the default of the volumes
 }
 
 // has reports whether the files set the key at p.

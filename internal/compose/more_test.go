@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -293,5 +294,39 @@ volumes: {uploads: , own: , wiki: , metrics: , parts: , index: , db: }
 	}
 	if want := []string{"cloud", "more-parts", "own-metrics", "web", "worker"}; !slices.Equal(free, want) {
 		t.Errorf("%v start the next replica first, want %v", free, want)
+	}
+}
+
+func TestVolumesInheritReplication(t *testing.T) {
+	p, err := compose.Load(t.Context(), compose.Options{Files: []string{"-"}, Stdin: strings.NewReader(`
+x-holdfast: {volumes: {replicas: 3}}
+services:
+  web: {image: nginx, volumes: ["plain:/a", "own:/b", "nfs:/c"]}
+  local: {image: nginx, volumes: ["single:/a", "outside:/b", "logs:/c"]}
+  each: {image: nginx, profiles: [inactive], deploy: {mode: global}, volumes: ["logs:/a"]}
+  db: {image: "postgres:17", x-holdfast: {database: postgres}, volumes: ["pg:/var/lib/postgresql/data"]}
+volumes:
+  plain:
+  logs:
+  pg:
+  own: {x-holdfast: {size: 1t, durability: preferred}}
+  single: {x-holdfast: {replicas: 1}}
+  outside: {external: true}
+  nfs: {driver_opts: {type: nfs, device: "server:/d"}}
+`)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := map[string]holdfast.Replication{}
+	for key, v := range p.Deployment.Volumes {
+		if v.Replication != nil {
+			got[key] = *v.Replication
+		}
+	}
+	if want := (map[string]holdfast.Replication{
+		"plain": {Replicas: 3, Size: holdfast.DefaultVolumeSize, Durability: holdfast.DurabilityRequired},
+		"own":   {Replicas: 3, Size: 1 << 40, Durability: holdfast.DurabilityPreferred},
+	}); !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

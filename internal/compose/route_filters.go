@@ -96,7 +96,7 @@ func (r *reader) prefixes(key string) []string {
 	return list
 }
 
-var sizeText = regexp.MustCompile(`^[1-9][0-9]*([bkmgBKMG][bB]?)?$`)
+var sizeText = regexp.MustCompile(`^[1-9][0-9]*([bkmgtBKMGT][bB]?)?$`)
 
 // size reads a number of bytes: a whole number, or text such as 10m.
 func (r *reader) size(key string, otherwise int64) int64 {

@@ -70,13 +70,13 @@ func (l *loading) found(at keyPath, k *Key) {
 
 // scanExtension reports a misplaced or misspelled x-holdfast key.
 func (l *loading) scanExtension(at keyPath, name string) {
-	meant := len(at) == 3 && (at[0] == "services" || at[0] == "jobs" || at[0] == "volumes") ||
+	meant := len(at) == 1 || len(at) == 3 && (at[0] == "services" || at[0] == "jobs" || at[0] == "volumes") ||
 		len(at) == 5 && (at[0] == "services" || at[0] == "jobs") && at[2] == "volumes"
 	pos := l.files.find(at, "")
 	p := Problem{File: pos.file, Line: pos.line, Path: at.String(), Kind: holdfast.ErrInvalid}
 	switch {
 	case name == "x-holdfast" && !meant:
-		p.Reason = "is only allowed on a service, a job, a volume or a mount"
+		p.Reason = "is only allowed at the top level, or on a service, a job, a volume or a mount"
 	case name != "x-holdfast" && validate.EditDistance(strings.ToLower(name), "x-holdfast") <= 2:
 		p.Reason = `did you mean "x-holdfast"?`
 	default:

@@ -151,6 +151,12 @@ func Volume(at At, v holdfast.Volume) {
 	if len(v.DriverOpts) > 0 && v.DriverOpts["device"] == "" {
 		at.Key("driver_opts").bad("needs device: what to mount")
 	}
+	if v.Replication != nil {
+		Replication(at.Key("x-holdfast"), *v.Replication)
+		if v.External || len(v.DriverOpts) > 0 {
+			at.Key("x-holdfast", "replicas").bad("applies only to volumes that Holdfast creates and stores: remove it, or remove external and driver_opts")
+		}
+	}
 	if v.Snapshots != nil {
 		snapshots(at.Key("x-holdfast", "snapshots"), v)
 	}

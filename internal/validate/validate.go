@@ -98,8 +98,16 @@ const (
 )
 
 // Check returns the first problem of d as an error of kind ErrInvalid or ErrUnsupported, or nil.
-func Check(d *holdfast.Deployment) (err error) {
-	Deployment(At{Report: func(p Problem) {
+func Check(d *holdfast.Deployment) error {
+	if err := First(d, Deployment); err != nil {
+		return fmt.Errorf("deploy %s: %w", d.Name, err)
+	}
+	return nil
+}
+
+// First is like Check for some of the rules.
+func First(d *holdfast.Deployment, rules func(At, *holdfast.Deployment)) (err error) {
+	rules(At{Report: func(p Problem) {
 		if err != nil {
 			return
 		}
@@ -107,7 +115,7 @@ func Check(d *holdfast.Deployment) (err error) {
 		for _, key := range p.Path {
 			keys = append(keys, fmt.Sprint(key))
 		}
-		err = holdfast.Errorf(p.Kind, "deploy %s: %s: %s", d.Name, strings.Join(keys, "."), p.Reason)
+		err = holdfast.Errorf(p.Kind, "%s: %s", strings.Join(keys, "."), p.Reason)
 	}}, d)
 	return err
 }
@@ -125,6 +133,7 @@ func Deployment(at At, d *holdfast.Deployment) {
 	}
 	CrossService(at, d.Services, len(d.Others) > 0)
 	Databases(at, d)
+	ReplicatedVolumes(at, d)
 	for i := range d.Services {
 		s := &d.Services[i]
 		in := at.Key(section(s), s.Name)
