@@ -50,7 +50,9 @@ type deployer struct {
 }
 
 func (dp *deployer) run() error {
-	dp.keepShared()
+	if err := dp.replication(dp.keepShared()); err != nil {
+		return err
+	}
 	networks, err := dp.networks()
 	if err != nil {
 		return err
@@ -83,8 +85,9 @@ func (dp *deployer) run() error {
 	return nil
 }
 
-// keepShared adds the networks and volumes of services that stay although the deployment does not name them.
-func (dp *deployer) keepShared() {
+// keepShared adds the networks and volumes of services that stay although the deployment does not name them. It returns
+// those services.
+func (dp *deployer) keepShared() (kept []holdfast.Spec) {
 	networks, volumes := maps.Clone(dp.d.Networks), maps.Clone(dp.d.Volumes)
 	if networks == nil {
 		networks = make(map[string]holdfast.Network)
@@ -104,6 +107,7 @@ func (dp *deployer) keepShared() {
 		if !ok || s.Removing || dp.includes(s.Name) && !dp.d.NoRecreate || dp.d.RemoveOrphans && dp.d.Orphan(s.Name) && rel.Spec.OneOff == nil {
 			continue
 		}
+		kept = append(kept, rel.Spec)
 		for _, at := range rel.Spec.Networks {
 			if n, was := dp.old.Networks[at.Network]; was && networks[at.Network].Name == "" {
 				networks[at.Network] = n
@@ -121,6 +125,7 @@ func (dp *deployer) keepShared() {
 		}
 	}
 	dp.d.Networks, dp.d.Volumes = networks, volumes
+	return kept
 }
 
 // includes reports whether the deployment has a service of this name.

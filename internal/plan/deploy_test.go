@@ -317,3 +317,43 @@ func TestDeployNotesRoutesOfOtherAppsOnItsHosts(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployReplication(t *testing.T) {
+	volume := func(size int64) holdfast.Volume {
+		return holdfast.Volume{Name: "shop_data", Replication: &holdfast.Replication{Replicas: 3, Size: size << 30, Durability: holdfast.DurabilityRequired}}
+	}
+	local := holdfast.Volume{Name: "shop_data"}
+	record := func(app string) any {
+		return &holdfast.ReplicatedVolume{Database: holdfast.Database{App: app, Volume: "shop_data", ID: "1"}, Replication: *volume(2).Replication}
+	}
+	deployment := func(v holdfast.Volume) holdfast.Deployment {
+		d := shop(spec("web", func(s *holdfast.Spec) {
+			s.Kind, s.Mounts = holdfast.Stateful, []holdfast.Mount{{Type: "volume", Source: "data", Target: "/data"}}
+		}))
+		d.Volumes = map[string]holdfast.Volume{"data": v}
+		return d
+	}
+	expect := func(want string, snap *store.Snapshot, d holdfast.Deployment) {
+		t.Helper()
+		actions, err := plan.Deploy(snap, d, time.Time{})
+		if got := fmt.Sprint(actions, err); !strings.Contains(got, want) || err == nil && !plan.Changes(actions) {
+			t.Errorf("got %s, want %q", got, want)
+		}
+	}
+	state := func(records ...any) *store.Snapshot { return store.NewSnapshot(1, records...) }
+	expect("at least 2048m", state(record("shop")), deployment(volume(1)))
+	expect("replicated volume of app blog", state(record("blog")), deployment(local))
+	expect("still replicated", state(record("shop")), deployment(holdfast.Volume{Name: "shop_data", External: true}))
+	expect("while app blog uses it", state(&holdfast.App{Name: "blog", Volumes: deployment(local).Volumes}), deployment(volume(2)))
+	expect("holds a replicated database", state(&holdfast.Database{App: "shop", Volume: "shop_data"}), deployment(volume(2)))
+	expect("different versions", state(&holdfast.Node{ID: "a", Version: "1"}, &holdfast.Node{ID: "b", Version: "2"}), deployment(volume(2)))
+	global, anonymous := deployment(local), deployment(volume(2))
+	global.Services[0].Mode, anonymous.Services[0].ImageVolumes = holdfast.Global, []string{"/data", "/cache"}
+	expect("still replicated", state(record("shop")), global)
+	expect("anonymous volume at /cache", state(), anonymous)
+
+	w := newWorld(t)
+	w.deploy(deployment(volume(2)))
+	expect("size 3GiB", w.snap(), deployment(volume(3)))
+	expect("stop replicating volume shop_data", w.snap(), deployment(local))
+}
