@@ -62,6 +62,7 @@ func (a *app) kubeExportCommand() *cobra.Command {
 	f.StringVar(&opt.PullSecret, "pull-secret", "", "existing secret with the credentials for pulling images")
 	f.StringVar(&volumeSize, "volume-size", "10Gi", "size of each volume's claim")
 	f.StringVar(&opt.StorageClass, "storage-class", "", "storage class of volumes (default: the cluster's)")
+	f.StringVar(&opt.ReplicatedClass, "replicated-storage-class", "", "storage class of volumes with x-holdfast.replicas (default: refuse those)")
 	f.StringVar(&opt.SharedStorageClass, "shared-storage-class", "", "ReadWriteMany class for volumes that pods share (default: run those on one node)")
 	f.StringVar(&opt.VMRuntimeClass, "vm-runtime-class", render.DefaultVMRuntimeClass, "RuntimeClass of the services with isolation vm")
 	f.StringVar(&opt.BusyBoxImage, "busybox-image", render.DefaultBusyBoxImage, "image with a static BusyBox, for init containers")
@@ -88,6 +89,7 @@ func checkExportFlags(opt *kube.ExportOptions) error {
 	}
 	for _, name := range [][2]string{
 		{"gateway", strings.Replace(opt.Gateway, "/", ".", 1)}, {"pull-secret", opt.PullSecret},
+		{"replicated-storage-class", opt.ReplicatedClass},
 		{"storage-class", opt.StorageClass}, {"shared-storage-class", opt.SharedStorageClass}, {"vm-runtime-class", opt.VMRuntimeClass},
 	} {
 		if name[1] != "" && len(validation.IsDNS1123Subdomain(name[1])) > 0 {

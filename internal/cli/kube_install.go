@@ -82,6 +82,7 @@ func (a *app) kubeInstallCommand() *cobra.Command {
 	fl.StringVar(&f.Options.PullSecret, "pull-secret", "", "docker-registry secret in --namespace; it is copied to each app, and must allow pushes to --registry")
 	fl.IntVar(&f.members, "members", 0, "number of members, each with a gateway: 1, 3 or 5; it can only grow (default 3, or 1 on fewer nodes)")
 	fl.StringVar(&f.Options.StorageClass, "storage-class", "", "storage class of new volumes (default: the cluster's)")
+	fl.StringVar(&f.Options.ReplicatedClass, "replicated-storage-class", "", "storage class of volumes with x-holdfast.replicas (default: refuse those)")
 	fl.StringVar(&f.Options.SharedStorageClass, "shared-storage-class", "", "ReadWriteMany class for volumes that pods share (default: run those on one node)")
 	fl.StringVar(&f.volumeSize, "volume-size", "10Gi", "size of each new volume's claim")
 	fl.StringVar(&f.stateSize, "state-size", "10Gi", "size of each member's claim, for the state, sessions and images")
@@ -99,7 +100,8 @@ func (f *kubeInstallFlags) merge(old render.Settings, given *pflag.FlagSet) (s r
 	for flag, field := range map[string][2]*string{
 		"registry": {&s.Registry, &f.Registry}, "image": {&s.Image, &f.Image}, "acme-email": {&s.ACMEEmail, &f.ACMEEmail},
 		"pull-secret": {&s.Options.PullSecret, &f.Options.PullSecret}, "busybox-image": {&s.Options.BusyBoxImage, &f.Options.BusyBoxImage},
-		"storage-class": {&s.Options.StorageClass, &f.Options.StorageClass}, "shared-storage-class": {&s.Options.SharedStorageClass, &f.Options.SharedStorageClass},
+		"replicated-storage-class": {&s.Options.ReplicatedClass, &f.Options.ReplicatedClass},
+		"storage-class":            {&s.Options.StorageClass, &f.Options.StorageClass}, "shared-storage-class": {&s.Options.SharedStorageClass, &f.Options.SharedStorageClass},
 		"vm-runtime-class": {&s.Options.VMRuntimeClass, &f.Options.VMRuntimeClass},
 	} {
 		if set(flag) {

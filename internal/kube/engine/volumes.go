@@ -21,14 +21,17 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// checkVolumes returns ErrConflict if a volume of d belongs to another app, or would get the claim of another volume.
+// checkVolumes returns ErrConflict if a volume of d belongs to another app, would get the claim of another volume, or would
+// need its claim in another class.
 func (e *Engine) checkVolumes(ctx context.Context, d *holdfast.Deployment) error {
 	claims, err := e.claimsOf(ctx, d.Name)
 	if err != nil && !errors.Is(err, holdfast.ErrForbidden) { // an app that is only planned has no namespace
 		return err
 	}
 	snap := e.State.Snapshot()
-	for _, v := range d.Volumes {
+	old, deployed := snap.Apps.Get(d.Name)
+	for key, v := range d.Volumes {
+		converts := v.Replication != nil && (!deployed || old.Volumes[key].Replication == nil)
 		owner, owned := snap.Owners.Get(v.Name)
 		if _, bound := snap.VolumeBindings.Get(v.Name); owned && bound && owner.App != d.Name {
 			return holdfast.Errorf(holdfast.ErrConflict, "volume %s belongs to app %s, and namespaces cannot share a claim: give it another name", v.Name, owner.App)
@@ -37,6 +40,9 @@ func (e *Engine) checkVolumes(ctx context.Context, d *holdfast.Deployment) error
 			name, _, _ := strings.Cut(c.Name, ".")
 			if other := c.Annotations[render.VolumeAnnotation]; name == render.ClaimName(d.Name, v.Name) && other != v.Name {
 				return holdfast.Errorf(holdfast.ErrConflict, "volume %s would use %s, which holds volume %s: give it another name", v.Name, client.RefOf(c), other)
+			}
+			if class := e.Settings.Options.ReplicatedClass; converts && class != "" && c.Annotations[render.VolumeAnnotation] == v.Name && *cmp.Or(c.Spec.StorageClassName, new(string)) != class {
+				return holdfast.Errorf(holdfast.ErrConflict, "volume %s cannot get replicas, because %s cannot change to StorageClass %s: copy its data to a new volume", v.Name, client.RefOf(c), class)
 			}
 		}
 	}

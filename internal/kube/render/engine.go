@@ -274,25 +274,25 @@ func (s *service) claimOf(key string) string {
 	if s.Engine == nil || v.External {
 		return s.claimName(key)
 	}
-	return s.addClaim(s.claimName(key), v.Name)
+	return s.addClaim(s.claimName(key), v)
 }
 
 func (s *service) addInheritedClaim(target string) {
 	volume := s.instance.Replica.InheritedVolume(target)
-	claim := s.addClaim(versioned(s.name, volume), volume)
+	claim := s.addClaim(versioned(s.name, volume), holdfast.Volume{Name: volume})
 	s.addVolume(uniqueLabel(target), corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: claim}})
 }
 
 // addClaim adds the claim of a volume on the replica's virtual node, and returns its name.
-func (s *service) addClaim(name, volume string) string {
+func (s *service) addClaim(name string, v holdfast.Volume) string {
 	node := s.instance.Replica.Node
 	if n := slices.Index(holdfast.VirtualNodes, node); n > 0 {
 		name = fmt.Sprint(name, ".", n+1) // no other claim's name has a dot
 	}
 	meta := s.app.meta(name)
-	meta.Annotations = map[string]string{AppAnnotation: s.App.Name, VolumeAnnotation: volume, NodeAnnotation: node}
+	meta.Annotations = map[string]string{AppAnnotation: s.App.Name, VolumeAnnotation: v.Name, NodeAnnotation: node}
 	s.addShared(&corev1.PersistentVolumeClaim{
-		TypeMeta: kind("v1", "PersistentVolumeClaim"), ObjectMeta: meta, Spec: s.claimSpec(s.shared[volume] && s.SharedStorageClass != ""),
+		TypeMeta: kind("v1", "PersistentVolumeClaim"), ObjectMeta: meta, Spec: s.forVolume(v).claimSpec(s.shared[v.Name]),
 	})
 	return name
 }
@@ -373,8 +373,9 @@ func (s *service) manageProbes() {
 
 // preferNodeOfVolumes keeps a pod with the others that mount its claims, also if the app did not share them when those started.
 func (s *service) preferNodeOfVolumes() {
+	replicated := slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool { return s.App.Volumes[m.Source].Replication != nil })
 	for _, v := range s.pod.Volumes {
-		if v.PersistentVolumeClaim == nil || s.SharedStorageClass != "" {
+		if v.PersistentVolumeClaim == nil || s.SharedStorageClass != "" && !replicated {
 			continue
 		}
 		affinity := cmp.Or(s.pod.Affinity.PodAffinity, &corev1.PodAffinity{})

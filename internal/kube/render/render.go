@@ -43,6 +43,7 @@ type Options struct {
 	Namespace          string            // an existing one; "" creates one that is named after the app
 	Gateway            string            // [NAMESPACE/]NAME of the Gateway that routes attach to
 	StorageClass       string            // "" is the cluster's default
+	ReplicatedClass    string            // the storage class of replicated volumes; if "", they are refused
 	SharedStorageClass string            // a ReadWriteMany class; if "", pods that share a volume run on one node
 	VolumeSize         resource.Quantity // of each claim
 	PullSecret         string            // name of an existing image pull secret

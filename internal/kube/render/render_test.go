@@ -1,6 +1,7 @@
 package render
 
 import (
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -114,6 +115,24 @@ func TestServicesThatShareVolumesShareOneNode(t *testing.T) {
 		}
 		if got := strings.Join(groups, " "); got != want {
 			t.Errorf("shared class %q: groups %q, want %q", class, got, want)
+		}
+	}
+}
+
+func TestReplicatedVolumeSelectsItsClass(t *testing.T) {
+	in := Input{App: holdfast.Deployment{
+		Name: "app", Volumes: map[string]holdfast.Volume{"x": {Name: "app_x", Replication: &holdfast.Replication{Replicas: 3, Size: 2 << 30}}},
+		Services: []holdfast.Spec{{Name: "a", Mode: holdfast.Replicated, Replicas: 2, Mounts: []holdfast.Mount{{Type: "volume", Source: "x", Target: "/x"}}}},
+	}}
+	if _, findings := Render(in); !strings.Contains(fmt.Sprint(findings), "--replicated-storage-class") {
+		t.Errorf("without a class: %v", findings)
+	}
+	in.ReplicatedClass, in.SharedStorageClass = "longhorn", "nfs"
+	objects, _ := Render(in)
+	text, err := YAML(objects)
+	for _, want := range []string{"storageClassName: longhorn", "ReadWriteOnce", "2Gi", colocationLabel} {
+		if !strings.Contains(string(text), want) {
+			t.Errorf("no %q in %s (%v)", want, text, err)
 		}
 	}
 }

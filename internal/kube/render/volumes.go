@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/holdfast/holdfast"
@@ -24,7 +25,7 @@ const (
 
 func (o Options) claimSpec(shared bool) corev1.PersistentVolumeClaimSpec {
 	mode, class := corev1.ReadWriteOnce, o.StorageClass
-	if shared {
+	if shared && o.SharedStorageClass != "" {
 		mode, class = corev1.ReadWriteMany, o.SharedStorageClass
 	}
 	spec := corev1.PersistentVolumeClaimSpec{
@@ -35,6 +36,14 @@ func (o Options) claimSpec(shared bool) corev1.PersistentVolumeClaimSpec {
 		spec.StorageClassName = &class
 	}
 	return spec
+}
+
+// forVolume returns the options that apply to the claim of v. The pods that share a replicated volume run on one node.
+func (o Options) forVolume(v holdfast.Volume) Options {
+	if r := v.Replication; r != nil {
+		o.StorageClass, o.SharedStorageClass, o.VolumeSize = o.ReplicatedClass, "", *resource.NewQuantity(r.Size, resource.BinarySI)
+	}
+	return o
 }
 
 // claimName returns the name of the claim for a volume. One with a name of its own, as after a restore, is another claim.
@@ -67,8 +76,11 @@ func (a *app) claims() {
 			first.report(Note, "volumes", key, "volume %s is external: create the claim %s, with its files in the directory %s", key, a.claimName(key), dataDir)
 		} else if a.Engine == nil { // the engine's claims are made with the pods
 			first.addShared(&corev1.PersistentVolumeClaim{
-				TypeMeta: kind("v1", "PersistentVolumeClaim"), ObjectMeta: a.meta(a.claimName(key)), Spec: a.claimSpec(shared && a.SharedStorageClass != ""),
+				TypeMeta: kind("v1", "PersistentVolumeClaim"), ObjectMeta: a.meta(a.claimName(key)), Spec: a.forVolume(v).claimSpec(shared),
 			})
+		}
+		if v.Replication != nil && a.ReplicatedClass == "" {
+			first.report(Invalid, "volumes", key, "volume %s has replicas: name a StorageClass that replicates, with --replicated-storage-class of holdfast kube install or export", key)
 		}
 		if v.Snapshots != nil {
 			first.report(Unsupported, "volumes", key, "volume %s gets no scheduled snapshots on Kubernetes: use your cluster's backup tool", key)
@@ -76,7 +88,9 @@ func (a *app) claims() {
 		if shared {
 			a.shared[v.Name] = true
 		}
-		if shared && a.SharedStorageClass == "" {
+		if shared && v.Replication != nil {
+			a.colocate(users, uniqueLabel(key))
+		} else if shared && a.SharedStorageClass == "" {
 			first.report(Note, "volumes", key, "the pods that share volume %s run on one node; with --shared-storage-class they can spread", key)
 			a.colocate(users, uniqueLabel(key))
 		}
