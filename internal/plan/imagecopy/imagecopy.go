@@ -29,10 +29,10 @@ func ID(ref string) string {
 	return hex[:min(len(hex), idLength)]
 }
 
-// Needed yields the images of each service's current and stable release, with the spec that names them. It yields none on a single
+// Needed yields the images of each service's current and stable release, with the release that names them. It yields none on a single
 // node, or on Kubernetes, where the kubelet pulls images.
-func Needed(snap *store.Snapshot) iter.Seq2[string, *holdfast.Spec] {
-	return func(yield func(string, *holdfast.Spec) bool) {
+func Needed(snap *store.Snapshot) iter.Seq2[string, *holdfast.Release] {
+	return func(yield func(string, *holdfast.Release) bool) {
 		if snap.Nodes.Len() < 2 || snap.OnKubernetes() {
 			return
 		}
@@ -42,7 +42,7 @@ func Needed(snap *store.Snapshot) iter.Seq2[string, *holdfast.Spec] {
 				continue
 			}
 			for _, ref := range rel.Spec.ImageRefs() {
-				if ID(*ref) != "" && !yield(*ref, &rel.Spec) {
+				if ID(*ref) != "" && !yield(*ref, rel) {
 					return
 				}
 			}
@@ -50,13 +50,18 @@ func Needed(snap *store.Snapshot) iter.Seq2[string, *holdfast.Spec] {
 	}
 }
 
-// Delays returns the needed images that self lacks and that have too few copies. For each, it says how long self should leave the
-// copy to other nodes. has reports whether self stores an image.
+// Delays returns the needed images that self lacks and that have too few copies, or whose service would fail over to self with a
+// replicated volume. For each, it says how long self should leave the copy to other nodes.
+// has reports whether self stores an image.
 func Delays(snap *store.Snapshot, self *holdfast.Node, has func(ref string) bool) map[string]time.Duration {
 	delays := map[string]time.Duration{}
 	nodes := slices.DeleteFunc(liveNodes(snap, self.ID), func(n node) bool { return n.Arch != self.Arch })
-	for ref, spec := range Needed(snap) {
-		if !place.RunsImages(self, spec) || has(ref) {
+	for ref, rel := range Needed(snap) {
+		if delay, seen := delays[ref]; seen && delay == 0 || !place.RunsImages(self, &rel.Spec) || has(ref) {
+			continue
+		}
+		if hasVolumeOf(snap, self.ID, rel) {
+			delays[ref] = 0
 			continue
 		}
 		id, missing := ID(ref), wanted
@@ -77,6 +82,15 @@ func Delays(snap *store.Snapshot, self *holdfast.Node, has func(ref string) bool
 		delays[ref] = time.Duration(max(ahead+1-missing, 0)) * turn
 	}
 	return delays
+}
+
+// hasVolumeOf reports whether node has a copy of a replicated volume that rel mounts.
+func hasVolumeOf(snap *store.Snapshot, node string, rel *holdfast.Release) bool {
+	app, ok := snap.Apps.Get(rel.App)
+	return ok && slices.ContainsFunc(rel.Spec.LocalData(app.Volumes).Volumes, func(volume string) bool {
+		rv := snap.ReplicatedVolume(volume)
+		return rv != nil && rv.Member(node) != nil
+	})
 }
 
 // rank orders the nodes differently for each image, which spreads the copies.

@@ -30,6 +30,11 @@ func TestNodesTakeTurnsForMissingCopies(t *testing.T) {
 		"cannot run it":     {[]any{has("b"), arm, release("amd64")}, nil},
 		"a former release":  {[]any{&holdfast.Service{App: "shop", Name: "web", Release: 2, Stable: 2}}, nil},
 		"Kubernetes":        {[]any{&holdfast.Node{ID: "a", Pod: true}}, nil},
+		"a replicated volume": {[]any{
+			has("b"), &holdfast.App{Name: "shop"},
+			&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Image: ref, Mounts: []holdfast.Mount{{Type: "volume", Source: "data"}}}},
+			&holdfast.ReplicatedVolume{Database: holdfast.Database{Volume: "data", ID: "1", Members: []holdfast.DatabaseMember{{Node: "c"}}}},
+		}, []time.Duration{0}},
 	} {
 		state := []any{&holdfast.Service{App: "shop", Name: "web", Release: 1}, release(), has("a")}
 		for id := range strings.SplitSeq("abcd", "") {
