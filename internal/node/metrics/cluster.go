@@ -70,7 +70,34 @@ func databases(s sink, snap *store.Snapshot) {
 	}
 }
 
+func replicatedVolume(s sink, snap *store.Snapshot, rv *holdfast.ReplicatedVolume) {
+	primary := snap.CopyOn(rv, rv.Primary)
+	s.gauge("volume_writable", "1 if the replicated volume has a primary that can write.", number(rv.Open && rv.Alone.IsZero()))
+	s.gauge("volume_protected", "1 if each synced write is on two nodes, so that failover is automatic.", number(snap.IsReplicated(rv.Volume) && rv.CanFailOver()))
+	if primary.Mount.Mounted {
+		s.gauge("volume_size_bytes", "Size of the replicated volume's file system.", float64(primary.Mount.Size))
+		s.gauge("volume_used_bytes", "Used space of the replicated volume's file system.", float64(primary.Mount.Used))
+	}
+	for _, m := range rv.Members {
+		if snap.Removed(m.Node) { // another node may have its name
+			continue
+		}
+		s, c := s.with("node", snap.NodeName(m.Node)), snap.CopyOn(rv, m.Node)
+		s.gauge("volume_primary", "1 for the copy that services use, and 0 for the others.", number(rv.Open && m.Node == rv.Primary))
+		s.gauge("volume_scrub_timestamp_seconds", "When all checksums of the copy were last verified; 0 if never.", seconds(c.Scrubbed))
+		s.gauge("volume_repaired_blocks", "Corrupt blocks that were replaced since the copy was opened.", float64(c.Repaired))
+		if bytes, connected := primary.Lag[m.Node]; connected {
+			s.gauge("volume_replication_lag_bytes", "Data that a connected standby has yet to resynchronize.", float64(bytes))
+		}
+	}
+}
+
 func volumes(s sink, snap *store.Snapshot) {
+	for _, rv := range snap.ReplicatedVolumes.All("") {
+		if !rv.Removed {
+			replicatedVolume(s.with("app", rv.App, "volume", rv.Volume), snap, rv)
+		}
+	}
 	for _, b := range snap.Backups.All("") {
 		if b.Snapshot != "" && !snap.Removed(b.Node) {
 			s.gauge("volume_snapshot_timestamp_seconds", "When the newest snapshot of a volume that a node stores was taken.", seconds(b.Taken),

@@ -25,6 +25,8 @@ func exported(t *testing.T, member, stale bool) map[string]bool {
 		&holdfast.Service{App: "shop", Name: "web"}, &holdfast.Webhook{Name: "ops"}, &holdfast.Backup{Volume: "v", Node: "1", Snapshot: "s"},
 		&holdfast.Release{App: "shop", Service: "web", Spec: holdfast.Spec{Sessions: &holdfast.Sessions{MaxBytes: 1}}},
 		&holdfast.Database{App: "shop", Service: "db", Replica: "r", Members: []holdfast.DatabaseMember{{Node: "1"}}},
+		&holdfast.ReplicatedVolume{Database: holdfast.Database{Volume: "v", Primary: "1", Members: []holdfast.DatabaseMember{{Node: "1"}}}},
+		&holdfast.VolumeCopy{Volume: "v", Node: "1", Mount: holdfast.VolumeMount{Mounted: true}, MemberStatus: holdfast.MemberStatus{Lag: map[string]int64{"1": 0}}},
 		&holdfast.Status{ID: "r", Database: &holdfast.MemberStatus{Lag: map[string]int64{"1": 0}, Backup: holdfast.BackupStatus{Archived: now}}},
 	)
 	registry := prometheus.NewRegistry()

@@ -34,6 +34,10 @@ const (
 	DatabaseUnprotected  = "DatabaseUnprotected"
 	DatabaseBackupFailed = "DatabaseBackupFailed"
 	VolumeFailover       = "VolumeFailover"
+	VolumeDown           = "VolumeDown"
+	VolumeUnprotected    = "VolumeUnprotected"
+	VolumeDegraded       = "VolumeDegraded"
+	VolumeNearlyFull     = "VolumeNearlyFull"
 	VolumeMissing        = "VolumeMissing"
 	VolumeBackupFailed   = "VolumeBackupFailed"
 	ClusterBackupFailed  = "ClusterBackupFailed"
@@ -269,6 +273,10 @@ func (f *finder) volumes() {
 			a.Since = b.Since
 			f.add(a, VolumeFailover, critical, "see `holdfast volume ls`", "volume %s was recovered on node %s, and lost %s", b.Volume, a.Node, b.Lost)
 		}
+	}
+	for _, rv := range f.snap.ReplicatedVolumes.All("") {
+		f.volumeFailover(rv)
+		f.found = append(f.found, OfVolume(f.snap, rv)...)
 	}
 	for _, b := range f.snap.Backups.All("") {
 		if why := cmp.Or(b.Failed, b.UploadFailed); why != "" && !f.snap.Removed(b.Node) && f.scheduled(b.Volume) {

@@ -191,3 +191,34 @@ func TestOutboxIsBounded(t *testing.T) {
 		t.Errorf("%d firing, %d queued, %d dropped", len(o.Firing), len(o.Queue), o.Dropped)
 	}
 }
+
+func TestReplicatedVolume(t *testing.T) {
+	type state struct {
+		holdfast.ReplicatedVolume
+		primary, standby holdfast.VolumeCopy
+	}
+	for want, change := range map[string]func(*state){
+		"[]": func(*state) {},
+		"to force it: `force`": func(s *state) {
+			s.Open, s.Remedies = false, []holdfast.DatabaseRemedy{{When: "to force it", Command: "force"}}
+		},
+		"has no standby":       func(s *state) { s.Alone = now },
+		"one node only":        func(s *state) { s.Protected = false },
+		"fail over: slow":      func(s *state) { s.Risk = "slow" },
+		"failed over":          func(s *state) { s.FailedOver = now },
+		"not mounted: no loop": func(s *state) { s.primary.Mount.Error = "no loop" },
+		"81% full":             func(s *state) { s.primary.Mount = holdfast.VolumeMount{Used: 81, Size: 100} },
+		"problem: corrupt":     func(s *state) { s.standby.Warning = "corrupt" },
+		"1 of the 3 copies":    func(s *state) { s.standby.State = holdfast.MemberCatchingUp },
+	} {
+		s := state{primary: holdfast.VolumeCopy{Volume: "v", Node: "1"}, standby: holdfast.VolumeCopy{Volume: "v", Node: "2"}}
+		s.Database = holdfast.Database{Volume: "v", Primary: "1", Open: true, Protected: true, Members: []holdfast.DatabaseMember{{Node: "1"}, {Node: "2"}}}
+		s.Replication.Replicas, s.standby.State = 3, holdfast.MemberStandby
+		change(&s)
+		snap := store.NewSnapshot(1, &s.ReplicatedVolume, &s.primary, &s.standby,
+			&holdfast.Node{ID: "1"}, &holdfast.Node{ID: "2"}, &holdfast.VolumeBinding{Volume: "v", Node: "1", Replicated: true})
+		if got := fmt.Sprint(Firing(snap, now)); !strings.Contains(got, want) {
+			t.Errorf("got %s, want %q", got, want)
+		}
+	}
+}

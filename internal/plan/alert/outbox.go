@@ -18,7 +18,10 @@ const (
 )
 
 // flapping lists the alerts that must settle.
-var flapping = []string{ServiceDown, ServiceBlocked, CrashLoop, DatabaseDown, DatabaseUnprotected, DatabaseBackupFailed, CertificateExpiring, WebhookFailing}
+var flapping = []string{
+	ServiceDown, ServiceBlocked, CrashLoop, DatabaseDown, DatabaseUnprotected, DatabaseBackupFailed,
+	VolumeDown, VolumeUnprotected, VolumeDegraded, VolumeNearlyFull, CertificateExpiring, WebhookFailing,
+}
 
 // key identifies an alert while its text and severity change.
 type key struct {
