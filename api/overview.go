@@ -105,6 +105,8 @@ type VolumeSummary struct {
 	Node    string       `json:"node,omitempty" doc:"Omitted on Kubernetes"`
 	Missing bool         `json:"missing,omitempty"`
 	Copies  []VolumeCopy `json:"copies,omitempty"`
+
+	Replication *VolumeReplication `json:"replication,omitempty"`
 }
 
 // VolumeCopy is the newest snapshot of a volume on another node.

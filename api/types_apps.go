@@ -31,6 +31,9 @@ type Problem struct {
 	Served  bool   `json:"served,omitempty" doc:"Clients are still being served"`
 }
 
+// ReplicationCheck is the What of the Check of what replicated volumes need.
+const ReplicationCheck = "replicated volumes"
+
 // Check is the result of checking one host requirement.
 type Check struct {
 	What   string `json:"what"`

@@ -28,6 +28,18 @@ type VolumeInfo struct {
 	Backups     []holdfast.Backup        `json:"backups,omitempty" doc:"The newest scheduled snapshot on each node"`
 	Unavailable string                   `json:"unavailable,omitempty" doc:"Why its node cannot report on it; empty if it can"`
 	Move        *holdfast.Move           `json:"move,omitempty" doc:"Its move to another node, while that is in progress"`
+	Replication *VolumeReplication       `json:"replication,omitempty" doc:"Omitted unless it has replicated copies"`
+}
+
+// VolumeReplication is the state of a replicated volume. Nodes are given by name.
+type VolumeReplication struct {
+	holdfast.Replication
+	Writable  bool            `json:"writable"`
+	Protected bool            `json:"protected" doc:"Each synced write is on two nodes, and a failover would succeed now"`
+	Reason    string          `json:"reason,omitempty" doc:"Why it is not writable or not protected"`
+	UsedBytes int64           `json:"usedBytes"`
+	Copies    []MemberSummary `json:"copies" doc:"Their lag is the data that is left to resynchronize"`
+	Problems  []Problem       `json:"problems,omitempty"`
 }
 
 // VolumeSnapshot is a point-in-time copy of a volume.

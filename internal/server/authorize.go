@@ -196,6 +196,9 @@ func reservedPorts(snap *store.Snapshot, routes bool) []uint16 {
 	ports := []uint16{holdfast.SessionPort, holdfast.OwnedPort, network.DNSPort, network.VXLANPort, network.WireGuardPort, snap.Ingress().HealthPort}
 	for _, n := range snap.Nodes.All("") {
 		ports = append(ports, n.Port, n.Port+cluster.SessionPortOffset, plan.PortOf(n.Registry))
+		if !n.Pod {
+			ports = append(ports, n.Port+cluster.StoragePortOffset)
+		}
 		if routes {
 			ports = append(ports, plan.PortOf(n.HTTP), plan.PortOf(n.HTTPS))
 		}

@@ -22,7 +22,7 @@ func (s *Server) routeApps() {
 	handle(s, operation("GET /v1/apps", "list-apps", tag, "List the apps with their services and replicas"),
 		func(ctx context.Context, _ *struct{}) ([]api.AppView, error) {
 			apps := filterVisible(ctx, viewApps(s.cfg.State.Snapshot()), func(c caller, a api.AppView) bool { return c.sees(a.Name) })
-			problems := s.cfg.Problems(ctx)
+			problems := s.problems(ctx)
 			for i := range apps {
 				attachProblems(apps[i].Services, problems)
 				callerIn(ctx).redactApp(&apps[i])
@@ -148,7 +148,7 @@ func (s *Server) down(ctx context.Context, in *downInput) (api.Changes, error) {
 // appWithProblems returns an app with the problems that make its services unreachable.
 func (s *Server) appWithProblems(ctx context.Context, snap *store.Snapshot, name string) (api.AppView, error) {
 	v, err := viewApp(snap, name)
-	attachProblems(v.Services, s.cfg.Problems(ctx))
+	attachProblems(v.Services, s.problems(ctx))
 	callerIn(ctx).redactApp(&v)
 	return v, err
 }

@@ -99,7 +99,7 @@ func (s *Server) nodeImpact(ctx context.Context, in *NodePath) (api.NodeImpact, 
 	} else if !kubernetesMachines(snap)[node] {
 		return api.NodeImpact{}, err
 	}
-	impacts, losesQuorum := safety.OfNode(snap, node, s.cfg.Now())
+	impacts, losesQuorum := safety.OfNode(snap, node)
 	out := api.NodeImpact{LosesQuorum: losesQuorum, Services: []api.ServiceImpact{}}
 	for _, i := range impacts {
 		if callerIn(ctx).sees(i.App) {

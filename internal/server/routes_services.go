@@ -86,7 +86,7 @@ func (s *Server) singlePoints(_ context.Context, in *AppPath) ([]api.SinglePoint
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this report needs a cluster of machines: see holdfast safety")
 	}
 	out := []api.SinglePoint{}
-	for _, p := range safety.SinglePoints(snap, in.App, s.cfg.Now()) {
+	for _, p := range safety.SinglePoints(snap, in.App) {
 		out = append(out, api.SinglePoint(p))
 	}
 	return out, nil
@@ -99,7 +99,7 @@ func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, err
 	}
 	out := []api.SafetyReport{}
 	for _, svc := range snap.Services.All(in.App + "/") {
-		if r := safety.Of(snap, svc, s.cfg.Now()); r != nil {
+		if r := safety.Of(snap, svc); r != nil {
 			out = append(out, safetyReport(r))
 		}
 	}
@@ -109,7 +109,7 @@ func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, err
 func (s *Server) service(ctx context.Context, in *ServicePath) (api.ServiceView, error) {
 	v, err := viewOneService(s.cfg.State.Snapshot(), in.App, in.Service)
 	one := []api.ServiceView{v}
-	attachProblems(one, s.cfg.Problems(ctx))
+	attachProblems(one, s.problems(ctx))
 	callerIn(ctx).redactServices(one)
 	return one[0], err
 }

@@ -20,7 +20,7 @@ func (s *Server) routeSystem() {
 	handle(s, operation("GET /v1/info", "info", tag, "Describe the agent"),
 		func(ctx context.Context, _ *struct{}) (api.Info, error) {
 			info := s.cfg.Info()
-			info.Problems = append(info.Problems, s.cfg.Problems(ctx)...)
+			info.Problems = append(info.Problems, s.problems(ctx)...)
 			info.Stale = s.stale()
 			if callerIn(ctx).scoped() {
 				info.Problems = filterVisible(ctx, info.Problems, func(c caller, p api.Problem) bool { return p.App == "" || c.sees(p.App) })

@@ -141,7 +141,7 @@ func summarizeVolumes(snap *store.Snapshot, c caller) []api.VolumeSummary {
 		if db := snap.DatabaseIn(b.Volume); b.Lineage != "" || db != nil && db.Service != "" || !c.seesVolume(snap, b.Volume) {
 			continue
 		}
-		v := api.VolumeSummary{Name: b.Volume, Missing: b.Missing}
+		v := api.VolumeSummary{Name: b.Volume, Missing: b.Missing, Replication: ViewReplication(snap, b.Volume)}
 		if !holdfast.IsVirtual(b.Node) {
 			v.Node = snap.NodeName(b.Node)
 		}

@@ -103,12 +103,22 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		} else if snap.NodeStatus(h.Node).Dead() {
 			why = "node " + snap.NodeName(h.Node) + " is dead"
 		}
-		away := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: h.Node, Unavailable: why}
-		v.addPolicy(&away)
-		all = append(all, away)
+		all = append(all, v.fromState(h, owners, why))
+	}
+	for name, h := range snap.VolumeBindings.All("") { // no node lists a replicated volume that is not mounted
+		if h.Replicated && !slices.ContainsFunc(all, func(listed api.VolumeInfo) bool { return listed.Name == name }) {
+			all = append(all, v.fromState(h, owners, "it is not mounted"))
+		}
 	}
 	slices.SortFunc(all, func(a, b api.VolumeInfo) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Node, b.Node)) })
 	return all, nil
+}
+
+// fromState describes a volume on which its node cannot report.
+func (v allVolumes) fromState(h *holdfast.VolumeBinding, owners map[string]string, why string) api.VolumeInfo {
+	info := api.VolumeInfo{Name: h.Volume, App: owners[h.Volume], Driver: "local", Node: h.Node, Unavailable: why}
+	v.addPolicy(&info)
+	return info
 }
 
 // Get implements server.Volumes.

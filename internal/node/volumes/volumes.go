@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/agent"
 	"github.com/holdfast/holdfast/internal/plan/backup"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/volume"
 )
@@ -177,10 +178,10 @@ func (v Local) view(ctx context.Context, info volume.Info, owners map[string]str
 	return out, nil
 }
 
-// addPolicy adds a volume's snapshot policy and backups from the state.
+// addPolicy adds a volume's snapshot policy, backups and replication from the state.
 func (v Local) addPolicy(out *api.VolumeInfo) {
 	snap := v.state.Snapshot()
-	out.Move = snap.MoveOf(out.Name)
+	out.Move, out.Replication = snap.MoveOf(out.Name), server.ViewReplication(snap, out.Name)
 	if app, ok := snap.Apps.Get(out.App); ok {
 		for _, vol := range app.Volumes {
 			if vol.Name == out.Name && !vol.External {

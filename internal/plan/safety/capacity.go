@@ -1,6 +1,8 @@
 package safety
 
 import (
+	"cmp"
+
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
@@ -19,6 +21,7 @@ func stranded(snap *store.Snapshot, node string) map[string]bool {
 	}
 	index, own := place.NewIndex(others), map[string]map[string]int{} // replicas by service and node
 	var displaced []*holdfast.Release
+	replicated := map[string]*replication{} // by service
 	for id, r := range snap.Replicas.All("") {
 		rel, ok := snap.ReleaseOfReplica(r)
 		if st, reported := snap.Statuses.Get(id); !ok || reported && st.State.Ended() {
@@ -31,15 +34,28 @@ func stranded(snap *store.Snapshot, node string) map[string]bool {
 		if r.Node != node {
 			own[key][r.Node]++
 			index.Add(r.Node, &rel.Spec, 1)
-		} else if r.Desired == holdfast.Run && !r.Pinned && rel.Spec.Mode == holdfast.Replicated && rel.Spec.Database == nil {
-			displaced = append(displaced, rel)
+		} else if r.Desired == holdfast.Run && rel.Spec.Mode == holdfast.Replicated && rel.Spec.Database == nil {
+			if svc, ok := snap.Services.Get(key); ok {
+				replicated[key] = replicationOf(snap, svc, &rel.Spec)
+			}
+			if !r.Pinned || replicated[key] != nil {
+				displaced = append(displaced, rel)
+			}
 		}
 	}
-	out := map[string]bool{}
+	out, promoted := map[string]bool{}, map[string]string{} // the new node of each replicated volume
 	for _, rel := range displaced {
 		key := store.ServiceKey(rel.App, rel.Service)
 		index.Settle()
-		if to := index.Search(&rel.Spec, own[key], nil).Choose(place.Want{Spec: &rel.Spec}, nil).Node; to != "" {
+		follows := cmp.Or(replicated[key], &replication{})
+		want := place.Want{Spec: &rel.Spec, Among: follows.targets}
+		for _, rv := range follows.volumes {
+			want.Pin = cmp.Or(want.Pin, promoted[rv.Volume])
+		}
+		if to := index.Search(&rel.Spec, own[key], nil).Choose(want, nil).Node; to != "" {
+			for _, rv := range follows.volumes {
+				promoted[rv.Volume] = to
+			}
 			own[key][to]++
 			index.Add(to, &rel.Spec, 1)
 		} else {

@@ -17,7 +17,6 @@ import (
 // facts are the inputs to the predictions for one service.
 type facts struct {
 	spec     *holdfast.Spec
-	now      time.Time
 	down     string          // see Report.Down
 	ready    int             // replicas
 	runsOn   map[string]bool // nodes with a ready replica
@@ -36,6 +35,10 @@ type facts struct {
 	missing  []missingVolume
 	intact   int // ready replicas that lack no volume
 
+	replicates   bool         // the app asks to replicate one of its volumes
+	needsStandby bool         // writes to one of its volumes wait for a second node
+	replication  *replication // nil unless all its local data is replicated
+
 	standbys     int    // of a replicated database, that have its commits
 	failoverRisk string // see holdfast.Database.Risk
 
@@ -52,8 +55,8 @@ type facts struct {
 // missingVolume is a volume that a replica's node reports missing.
 type missingVolume struct{ what, remedy string }
 
-func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, now time.Time, nonVoter bool) *facts {
-	f := &facts{spec: spec, now: now, nonVoter: nonVoter, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
+func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, nonVoter bool) *facts {
+	f := &facts{spec: spec, nonVoter: nonVoter, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
 	f.udp = slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" })
 	f.gatherNodes(snap)
 	f.gatherReplicas(snap, svc)
@@ -136,9 +139,12 @@ func (f *facts) gatherData(snap *store.Snapshot, svc *holdfast.Service) {
 		volumes = app.Volumes
 	}
 	local := f.spec.LocalData(volumes)
-	f.volumes = local.Volumes
+	f.volumes, f.replication = local.Volumes, replicationOf(snap, svc, f.spec)
 	f.pinned = f.pinned || f.spec.Mode != holdfast.Global && local.OnOneNode(svc)
 	for _, volume := range local.Volumes {
+		if f.gatherVolume(snap, volumes, volume) {
+			continue
+		}
 		if b := plan.NewestCopy(snap, volume); b != nil {
 			f.copies = append(f.copies, b)
 		} else {

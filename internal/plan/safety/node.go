@@ -3,7 +3,6 @@ package safety
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/imagecopy"
@@ -18,12 +17,12 @@ type Impact struct {
 
 // OfNode predicts the failure of one node, where Of assumes the worst one. It returns the affected services. node is an ID or, on
 // Kubernetes, the name of a machine, which is assumed to run a member too.
-func OfNode(snap *store.Snapshot, node string, now time.Time) (impacts []Impact, losesQuorum bool) {
-	return ofNode(snap, node, "", now)
+func OfNode(snap *store.Snapshot, node string) (impacts []Impact, losesQuorum bool) {
+	return ofNode(snap, node, "")
 }
 
 // ofNode is OfNode for the services whose keys start with prefix.
-func ofNode(snap *store.Snapshot, node, prefix string, now time.Time) (impacts []Impact, losesQuorum bool) {
+func ofNode(snap *store.Snapshot, node, prefix string) (impacts []Impact, losesQuorum bool) {
 	st := snap.NodeStatus(node)
 	cluster := &facts{spec: &holdfast.Spec{}}
 	cluster.gatherNodes(snap)
@@ -35,7 +34,7 @@ func ofNode(snap *store.Snapshot, node, prefix string, now time.Time) (impacts [
 		if !ok || svc.Removing {
 			continue
 		}
-		f := gather(snap, svc, &rel.Spec, now, cluster.nonVoter)
+		f := gather(snap, svc, &rel.Spec, cluster.nonVoter)
 		f.noRoom = noRoom[store.ServiceKey(svc.App, svc.Name)]
 		if !f.spread() {
 			f.noImage = imagecopy.Without(snap, f.spec, node)
@@ -60,6 +59,9 @@ func (f *facts) predictionsFor(snap *store.Snapshot, svc *holdfast.Service, node
 	case f.spec.Mode == holdfast.Job && !holdsData:
 	case f.spec.Mode == holdfast.Job:
 		f.down = ""
+		if f.replication != nil {
+			return engine.nodeDown, engine.nodeLost
+		}
 		return func(o *Outcome) { o.fails("until the node is back: its data is there", "") }, engine.nodeLost
 	case n != nil && n.Pod:
 		return engine.agentDown, engine.agentDown
@@ -81,6 +83,9 @@ func (f *facts) predictionsFor(snap *store.Snapshot, svc *holdfast.Service, node
 		}
 	case holdsData || runsOn(snap, svc, node):
 		return engine.nodeDown, engine.nodeLost
+	case f.replication != nil && (!f.spareMember() || slices.ContainsFunc(f.replication.volumes, func(rv *holdfast.ReplicatedVolume) bool { return rv.Member(node) != nil })):
+		predict := func(o *Outcome) { f.volumesWithoutStandby(o, snap, node) }
+		return predict, predict
 	case !f.spareMember():
 		return engine.quorumLost, engine.quorumLost
 	case f.noImage != nil && f.ready == 0 && f.down == "": // scaled to zero

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/safety"
@@ -54,7 +53,7 @@ func TestOfNode(t *testing.T) {
 		{"a primary without standbys", database(), "a", false, "safe=false everything in data"},
 		{"no member of the database", database("b", "c"), "d", false, ""},
 	} {
-		impacts, losesQuorum := safety.OfNode(tt.snap, tt.node, time.Time{})
+		impacts, losesQuorum := safety.OfNode(tt.snap, tt.node)
 		got := ""
 		for _, i := range impacts {
 			got += fmt.Sprintf("safe=%t %s; %s", i.Lost.Safe, i.Lost.Lost, i.Lost.Until)
@@ -71,7 +70,7 @@ func TestAReplicaMustFitElsewhere(t *testing.T) {
 		spec.Resources.ReservedMemBytes = 4 << 30
 		snap := cluster(holdfast.Stateless, nil, 3, 3, 1, &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: spec},
 			&holdfast.Node{ID: "b", MemBytes: spare}, &holdfast.Node{ID: "c", MemBytes: 1 << 30})
-		impacts, _ := safety.OfNode(snap, "a", time.Time{})
+		impacts, _ := safety.OfNode(snap, "a")
 		if worst := outcome(snap, safety.NodeDown); impacts[0].Down != worst || worst.Safe != safe {
 			t.Errorf("with %d bytes to spare: %+v and %+v", spare, impacts[0].Down, worst)
 		}

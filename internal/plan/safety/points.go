@@ -3,7 +3,6 @@ package safety
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
@@ -18,7 +17,7 @@ type SinglePoint struct {
 
 // SinglePoints predicts the loss of each live node, and returns what app would not survive. Those of the whole app come first.
 // Services that are down already are left out.
-func SinglePoints(snap *store.Snapshot, app string, now time.Time) []SinglePoint {
+func SinglePoints(snap *store.Snapshot, app string) []SinglePoint {
 	points := entryPoints(snap, app)
 	add := func(node string, p SinglePoint) {
 		i := slices.IndexFunc(points, func(q SinglePoint) bool { return q.Service == p.Service && q.Effect == p.Effect })
@@ -32,7 +31,7 @@ func SinglePoints(snap *store.Snapshot, app string, now time.Time) []SinglePoint
 		if snap.Removed(id) || snap.NodeStatus(id).Dead() {
 			continue
 		}
-		impacts, losesQuorum := ofNode(snap, id, app+"/", now)
+		impacts, losesQuorum := ofNode(snap, id, app+"/")
 		if losesQuorum {
 			add(n.Name, SinglePoint{Effect: "the cluster loses quorum, so nothing fails over", Remedy: "keep three members alive: holdfast node ls, holdfast node add"})
 		}
@@ -70,9 +69,8 @@ func outageRemedy(snap *store.Snapshot, app, service string) string {
 		return "wait until it has two standbys: holdfast db status"
 	case rel.Spec.Database != nil:
 		return addStandbys
-	case len(f.volumes) > 0:
-		return "for PostgreSQL or MySQL, set x-holdfast.database and three replicas; for Redis, use sessions: shared; " +
-			"for files, set x-holdfast: {replicas: 3} on the volume"
+	case len(f.volumes) > 0 && f.dataRemedy() == replicateData:
+		return "for PostgreSQL or MySQL, set x-holdfast.database and three replicas; otherwise, " + replicateData
 	}
 	return ""
 }

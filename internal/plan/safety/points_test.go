@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"regexp"
 	"testing"
-	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/safety"
@@ -39,11 +38,11 @@ func TestSinglePoints(t *testing.T) {
 		"one standby":          {database("b"), `web:2 down until another standby.*\n`},
 		"a local volume": {
 			cluster(holdfast.Stateful, data, 3, 3, 1, &holdfast.VolumeBinding{Volume: "data", Node: "a"}),
-			`web:1 down until the node is back.* loses everything in data.* failover\n`,
+			`web:1 down until the node is back.* loses everything in data.*replicas: 3.*\n`,
 		},
 	} {
 		got := ""
-		for _, p := range safety.SinglePoints(tt.snap, "shop", time.Time{}) {
+		for _, p := range safety.SinglePoints(tt.snap, "shop") {
 			got += fmt.Sprintf("%s:%d %s | %s\n", p.Service, len(p.Nodes), p.Effect, p.Remedy)
 		}
 		if !regexp.MustCompile(`^` + tt.want + `$`).MatchString(got) {

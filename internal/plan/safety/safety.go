@@ -10,7 +10,6 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/imagecopy"
@@ -61,14 +60,14 @@ type predictor interface {
 }
 
 // Of returns the report for a service, or nil if it has no release, is a job, or is being removed.
-func Of(snap *store.Snapshot, svc *holdfast.Service, now time.Time) *Report {
+func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 	rel, ok := snap.ReleaseOf(svc)
 	if !ok || svc.Removing || rel.Spec.Mode == holdfast.Job {
 		return nil
 	}
-	f := gather(snap, svc, &rel.Spec, now, false)
+	f := gather(snap, svc, &rel.Spec, false)
 	for node := range f.runsOn {
-		f.noRoom = f.noRoom || !f.spread() && !f.pinned && stranded(snap, node)[store.ServiceKey(svc.App, svc.Name)]
+		f.noRoom = f.noRoom || !f.spread() && (!f.pinned || f.replication != nil) && stranded(snap, node)[store.ServiceKey(svc.App, svc.Name)]
 	}
 	for node := range snap.Nodes.All("") {
 		if f.noImage == nil && !f.spread() && (f.runsOn[node] || f.ready == 0) {
@@ -144,6 +143,8 @@ func (f *facts) killed(o *Outcome) {
 		o.Lost = "nothing that the server has saved"
 	case f.standbys > 0:
 		o.Lost = "no committed transaction"
+	case f.spec.Kind == holdfast.Stateful && f.replication != nil:
+		o.Lost = cmp.Or(o.Lost, "nothing that was fsynced")
 	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
 		o.loses("its in-memory state", "store data that must survive in a volume")
 	case f.spec.Kind == holdfast.Stateful:
@@ -193,7 +194,7 @@ func (f *facts) agentDown(o *Outcome) {
 	const supervise = "let systemd restart the agent: holdfast agent install"
 	switch {
 	case f.nodes < 2:
-	case f.standbys > 0:
+	case f.standbys > 0, f.replication != nil && f.replication.risk == "":
 		f.killed(o)
 		o.fails("at that node, until the agent is back; other nodes fail over", supervise)
 	case f.fenced:
@@ -220,11 +221,10 @@ func (f *facts) nodeDown(o *Outcome) { f.withoutNode(o, "until the node is back"
 func (f *facts) nodeLost(o *Outcome) {
 	until := "until it is deployed on another node"
 	if len(f.onlyCopy) > 0 {
-		o.loses("everything in "+strings.Join(f.onlyCopy, ", ")+": no other node has a copy",
-			"keep data in a named volume with x-holdfast: {snapshots: {every: 15m, copies: 1}}, or on shared storage")
+		o.loses("everything in "+strings.Join(f.onlyCopy, ", ")+": no other node has a copy", f.dataRemedy())
 	}
 	for _, b := range f.copies {
-		o.loses(fmt.Sprintf("data written to %s after %s", b.Volume, b.Taken.UTC().Format("2006-01-02 15:04:05 UTC")), "use a service that replicates its data")
+		o.loses(fmt.Sprintf("data written to %s after %s", b.Volume, b.Taken.UTC().Format("2006-01-02 15:04:05 UTC")), f.dataRemedy())
 		until = "until holdfast volume recover"
 	}
 	if f.sessionHosts == 1 && !f.sessionsInMemory {
@@ -248,10 +248,12 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 		o.fails(until+": there is no other node", addNodes)
 	case f.standbys > 0:
 		f.databaseWithoutNode(o, until, f.detection())
+	case f.replication != nil:
+		f.volumesWithoutNode(o, until)
 	case f.noRoom && !spread && f.spareMember() && (!f.pinned || len(f.volumes)+len(f.onlyCopy) == 0):
 		o.fails(until+": it fits on no other node", "add a node, or relax its reservations and constraints")
 	case f.pinned:
-		o.fails(until+": no other node can run it", "use shared storage, or a service that replicates its data")
+		o.fails(until+": no other node can run it", f.dataRemedy())
 	case !f.spareMember() && spread && f.sessionHosts == 0:
 		o.Until = "not at all, but nothing is replaced " + until
 	case !f.spareMember():
@@ -286,7 +288,7 @@ func (f *facts) quorumLost(o *Outcome) {
 	case f.fenced:
 		f.killed(o)
 		o.fails(until+": its replicas are fenced", "")
-	case f.standbys > 0:
+	case f.standbys > 0, f.needsStandby:
 		f.killed(o)
 		o.fails(until+", unless the primary and a standby survive", "")
 	case f.sessionHosts > 0:

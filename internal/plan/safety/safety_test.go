@@ -75,7 +75,7 @@ func TestOutcomes(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			snap := cluster(tt.kind, tt.mounts, tt.nodes, tt.members, tt.replicas)
 			svc, _ := snap.Services.Get("shop/web")
-			for _, o := range safety.Of(snap, svc, time.Time{}).Outcomes {
+			for _, o := range safety.Of(snap, svc).Outcomes {
 				if o.Fault != tt.fault {
 					continue
 				}
@@ -93,7 +93,7 @@ func TestOutcomes(t *testing.T) {
 func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.NodeStatus{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
-	for _, o := range safety.Of(snap, svc, time.Time{}).Outcomes {
+	for _, o := range safety.Of(snap, svc).Outcomes {
 		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Remedy, "bring back the nodes that are dead")) {
 			t.Errorf("safe %t, %s", o.Safe, o.Remedy)
 		}
@@ -102,7 +102,7 @@ func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 
 func outcome(snap *store.Snapshot, fault safety.Fault) safety.Outcome {
 	svc, _ := snap.Services.Get("shop/web")
-	all := safety.Of(snap, svc, time.Time{}).Outcomes
+	all := safety.Of(snap, svc).Outcomes
 	return all[slices.IndexFunc(all, func(o safety.Outcome) bool { return o.Fault == fault })]
 }
 
@@ -154,7 +154,7 @@ func TestSessionsInMemory(t *testing.T) {
 				Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions, InMemory: true},
 			}}, &holdfast.Keyspace{App: "shop", Service: "web", InMemory: true})
 		svc, _ := snap.Services.Get("shop/web")
-		for _, o := range safety.Of(snap, svc, time.Time{}).Outcomes {
+		for _, o := range safety.Of(snap, svc).Outcomes {
 			if o.Fault == tt.fault && (o.Safe != tt.safe || !strings.Contains(o.Lost, tt.lost)) {
 				t.Errorf("%d nodes, %s: safe %v, lost: %s; want %v, %s", tt.nodes, o.Fault, o.Safe, o.Lost, tt.safe, tt.lost)
 			}
@@ -175,7 +175,7 @@ func TestJobsHaveNoReport(t *testing.T) {
 	snap := store.NewSnapshot(1, &holdfast.Service{App: "shop", Name: "job", Release: 1},
 		&holdfast.Release{App: "shop", Service: "job", Number: 1, Spec: holdfast.Spec{Mode: holdfast.Job}})
 	svc, _ := snap.Services.Get("shop/job")
-	if r := safety.Of(snap, svc, time.Time{}); r != nil {
+	if r := safety.Of(snap, svc); r != nil {
 		t.Errorf("a job has %+v", r)
 	}
 }
@@ -214,7 +214,7 @@ func TestOwnedAndStickySessionsAreReportedAsStateful(t *testing.T) {
 			Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: mode},
 		}})
 		svc, _ := snap.Services.Get("shop/web")
-		if got := safety.Of(snap, svc, time.Time{}).Kind; got != want {
+		if got := safety.Of(snap, svc).Kind; got != want {
 			t.Errorf("%s sessions: reported as %s, want %s", mode, got, want)
 		}
 	}
@@ -285,9 +285,48 @@ func TestSafeOnlyIfAnotherNodeHasTheImage(t *testing.T) {
 				t.Errorf("%s: %+v, want %q", name, o, tt.why)
 			}
 		}
-		points := safety.SinglePoints(snap, "shop", time.Time{})
+		points := safety.SinglePoints(snap, "shop")
 		if tt.why == "" && len(points) > 0 || tt.why != "" && (len(points) != 1 || !strings.Contains(points[0].Effect+"; "+points[0].Remedy, tt.why)) {
 			t.Errorf("%s: single points %+v, want %q", name, points, tt.why)
 		}
+	}
+}
+
+func TestReplicatedVolume(t *testing.T) {
+	type volume = holdfast.ReplicatedVolume
+	state := func(change func(*volume), more ...any) *store.Snapshot {
+		rv := &volume{Database: holdfast.Database{
+			Volume: "data", ID: "1", Primary: "a", Open: true, Protected: true, Voters: []string{"b", "c"},
+			Members: []holdfast.DatabaseMember{{Node: "a"}, {Node: "b"}, {Node: "c"}},
+		}}
+		change(rv)
+		return cluster(holdfast.Stateful, data, 4, 3, 1, append([]any{
+			rv, &holdfast.VolumeBinding{Volume: "data", Node: "a", Replicated: true},
+			&holdfast.VolumeCopy{Volume: "data", ID: "1", Node: "a", MemberStatus: holdfast.MemberStatus{Lag: map[string]int64{"b": 0, "c": 0}}},
+			&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Name: "data", Replication: &rv.Replication}}},
+		}, more...)...)
+	}
+	healthy := func(*volume) {}
+	if o := outcome(state(healthy), safety.NodeLost); !o.Safe || len(safety.SinglePoints(state(healthy), "shop")) > 0 {
+		t.Errorf("three current copies: %+v", o)
+	}
+	twoCopies := state(func(v *volume) { v.Voters, v.LastStandby = []string{"b"}, true })
+	for why, snap := range map[string]*store.Snapshot{
+		"already down":            state(func(v *volume) { v.Open = false }),
+		"is already down":         state(func(v *volume) { v.Alone = time.Unix(1, 0) }),
+		"everything in data":      state(func(v *volume) { v.Protected = false }),
+		"its disk is full":        state(func(v *volume) { v.Risk = "its disk is full" }),
+		"the only standby":        twoCopies,
+		"no other node can run":   state(healthy, &holdfast.VolumeBinding{Volume: "data", Node: "a"}),
+		"quorum would be lost":    state(healthy, &holdfast.NodeStatus{Node: "c", Role: holdfast.RoleWorker}),
+		"fits on no other node":   state(healthy, &holdfast.NodeStatus{Node: "b", Drained: true}, &holdfast.NodeStatus{Node: "c", Drained: true}),
+		"x-holdfast: {replicas: ": cluster(holdfast.Stateful, data, 3, 3, 1),
+	} {
+		if o := outcome(snap, safety.NodeLost); o.Safe || !strings.Contains(o.Lost+o.Until+o.Remedy, why) {
+			t.Errorf("%+v, want %q", o, why)
+		}
+	}
+	if impacts, _ := safety.OfNode(twoCopies, "b"); len(impacts) != 1 || !impacts[0].Down.Outage || impacts[0].Lost.DataLoss {
+		t.Errorf("without the only standby: %+v", impacts)
 	}
 }

@@ -62,6 +62,13 @@ const Fleets = () => html`
       Clients: s => s.replicas.reduce((n, r) => n + (r.clients ?? 0), 0),
     }} />`;
 
+const copyText = c => `${c.node} (${c.state ?? 'down'}${c.lagBytes ? `, ${bytes(c.lagBytes)} left` : ''})`;
+
+const Replication = r => html`
+  <${Status} ...${r.protected ? { tone: 'good', text: 'Each synced write is on two nodes' } : protection(r)} />
+  <div>${r.copies.map(copyText).join(', ')}</div>
+  ${(r.problems?.map(p => `${p.what}; ${p.advice}`) ?? [r.reason]).map(text => text && html`<div><small>${text}</small></div>`)}`;
+
 function Volumes() {
   const { volumes, kubernetes, nodeName } = useCluster();
   const { data = [] } = usePoll(volumes.length && '/v1/volumes', 60000); // nodes walk the files to measure them
@@ -72,6 +79,7 @@ function Volumes() {
       Node: !kubernetes && (v => html`<${NodeLink} name=${v.node} />`),
       Size: v => size(v) === undefined ? '–' : bytes(size(v)),
       Copies: v => kubernetes ? 'as its StorageClass provides'
+        : v.replication ? html`<${Replication} ...${v.replication} />`
         : v.copies?.map(c => `${c.node} (${age(c.taken)} old)`).join(', ') ?? html`<${Badge} tone="warning" text="None on another node" />`,
     }} />`;
 }
