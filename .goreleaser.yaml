@@ -32,7 +32,7 @@ nfpms:
       Run stateless and stateful servers from a Compose file
       Holdfast runs the services of a Compose file as containers on one machine
       or a cluster. Start it with "holdfast agent install" or "holdfast node add".
-    dependencies: [ca-certificates]
+    dependencies: [ca-certificates, e2fsprogs]
     recommends: [apparmor]
     suggests: [buildah, keepalived, mmdebstrap]
     contents:

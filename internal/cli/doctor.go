@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -34,6 +35,10 @@ func (a *app) doctorCommand() *cobra.Command {
 			}
 			opt.DataDir = cmp.Or(info.DataDir, opt.DataDir)
 			checks := a.Examine(cmd.Context(), opt, running)
+			if i := slices.IndexFunc(checks, func(c api.Check) bool { return c.What == api.ReplicationCheck && c.Advice != "" }); i >= 0 && running {
+				volumes, _ := local.Volumes(cmd.Context()) // on an error, it stays a warning
+				checks[i].Severe = slices.ContainsFunc(volumes, func(v api.VolumeInfo) bool { return v.Replication != nil })
+			}
 			checks = append(checks, a.agentChecks(info, running)...)
 			if info.Stale == nil {
 				return a.printChecks(checks)

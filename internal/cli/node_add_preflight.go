@@ -58,7 +58,8 @@ func (n *nodeAdd) preflight(ctx context.Context) error {
 			}
 		}
 	}
-	n.checkSessionPorts()
+	n.checkOptionalPort(cluster.SessionPortOffset, "the session store's port is taken or blocked. Sessions will be slower, and fail while an agent is down.")
+	n.checkOptionalPort(cluster.StoragePortOffset, "the storage port is taken or blocked. Volumes cannot be replicated.")
 	return nil
 }
 
@@ -257,21 +258,21 @@ func (n *nodeAdd) dialPeers(m *machine) error {
 	return nil
 }
 
-// checkSessionPorts warns of each session store port that is taken or blocked. That is no error, because sessions also work through the
-// cluster port. It replaces the machines' listeners, so it comes last.
-func (n *nodeAdd) checkSessionPorts() {
+// checkOptionalPort prints warning if the port at offset from a cluster port is taken or blocked. That is no error, because a cluster
+// works without it. It replaces the machines' listeners, so it comes last.
+func (n *nodeAdd) checkOptionalPort(offset int, warning string) {
 	warnings := []error{n.onEach(func(m *machine) (err error) {
 		if m.isNode() {
 			return nil
 		}
-		if m.greeting, err = m.host.Listen(sessionAddress(m.facts.Listen)); err != nil {
+		if m.greeting, err = m.host.Listen(offsetAddress(m.facts.Listen, offset)); err != nil {
 			m.greeting = ""
 		}
 		return err
 	}), n.onEach(func(m *machine) error {
 		for peer, name := range n.peersOf(m) {
-			peer.Address = sessionAddress(peer.Address)
-			// A node listens only while a service uses sessions, so its refusal shows that the port is open.
+			peer.Address = offsetAddress(peer.Address, offset)
+			// A node listens only while a service needs it, so its refusal shows that the port is open.
 			if err := m.host.Dial(peer); err != nil && (peer.Greeting != "" || !strings.Contains(err.Error(), "connection refused")) {
 				return fmt.Errorf("cannot connect to %s: %w", name, err)
 			}
@@ -279,16 +280,15 @@ func (n *nodeAdd) checkSessionPorts() {
 		return nil
 	})}
 	if err := errors.Join(warnings...); err != nil {
-		n.note("%s the session store's port is taken or blocked. Sessions will be slower, and fail while an agent is down. "+
-			"Allow the port between the machines in their firewalls.\n%v", n.errStyle().yellow("warning:"), err)
+		n.note("%s %s Allow the port between the machines in their firewalls.\n%v", n.errStyle().yellow("warning:"), warning, err)
 	}
 }
 
-// sessionAddress returns the address of the session store of the node whose cluster port is at address.
-func sessionAddress(address string) string {
+// offsetAddress returns address with offset added to its port.
+func offsetAddress(address string, offset int) string {
 	host, port, _ := net.SplitHostPort(address) // the agent's flags were validated
 	number, _ := strconv.Atoi(port)
-	return net.JoinHostPort(host, strconv.Itoa(number+cluster.SessionPortOffset))
+	return net.JoinHostPort(host, strconv.Itoa(number+offset))
 }
 
 // findEndpoints finds the endpoint of each machine. Only the first node of a new cluster must have one.

@@ -142,10 +142,43 @@ func (a *app) listVolumes(ctx context.Context, volumes []api.VolumeInfo, quiet b
 	if err := t.write(a.Stdout); err != nil {
 		return err
 	}
+	if err := a.listReplication(volumes); err != nil {
+		return err
+	}
 	for _, line := range volumeNotes(volumes) {
 		a.printf("%s\n", named.Replace(line))
 	}
 	return nil
+}
+
+// listReplication prints a table of the replicated volumes, if there are any.
+func (a *app) listReplication(volumes []api.VolumeInfo) error {
+	volumes = slices.DeleteFunc(slices.Clone(volumes), func(v api.VolumeInfo) bool { return v.Replication == nil })
+	if len(volumes) == 0 {
+		return nil
+	}
+	t := newTable("REPLICATED", "USED", "COPIES", "PROTECTED")
+	for _, v := range slices.CompactFunc(volumes, func(a, b api.VolumeInfo) bool { return a.Name == b.Name }) {
+		t.row(replicationRow(v.Name, v.Replication)...)
+	}
+	a.printf("\n")
+	return t.write(a.Stdout)
+}
+
+func replicationRow(name string, r *api.VolumeReplication) []string {
+	var copies []string
+	for _, c := range r.Copies {
+		text := c.Node + " " + cmp.Or(string(c.State), "down")
+		if c.LagBytes != nil && *c.LagBytes > 0 {
+			text += " (" + size(*c.LagBytes) + " left)"
+		}
+		copies = append(copies, text)
+	}
+	protected := "yes"
+	if !r.Protected {
+		protected = "no: " + r.Reason
+	}
+	return []string{name, size(r.UsedBytes) + " of " + size(r.Size), strings.Join(copies, ", "), protected}
 }
 
 func newestSnapshot(v *api.VolumeInfo) time.Time {
@@ -161,6 +194,9 @@ func newestSnapshot(v *api.VolumeInfo) time.Time {
 // newestCopies describes the age and location of a volume's newest snapshot copies on other nodes.
 func (a *app) newestCopies(v *api.VolumeInfo) string {
 	var out []string
+	if v.Replication != nil {
+		out = append(out, "replicated")
+	}
 	for _, b := range v.Backups {
 		if b.Node != v.Node && b.Snapshot != "" {
 			out = append(out, since(a.Now(), b.Taken)+" on "+b.Node)
@@ -182,7 +218,11 @@ func volumeNotes(volumes []api.VolumeInfo) []string {
 		if v.Damage != "" {
 			out = append(out, v.Name+": "+v.Damage)
 		}
-		if v.Unavailable != "" {
+		if v.Replication != nil {
+			for _, p := range v.Replication.Problems {
+				out = append(out, strings.TrimSuffix(p.What+"; "+p.Advice, "; see holdfast volume ls"))
+			}
+		} else if v.Unavailable != "" {
 			out = append(out, v.Name+": "+v.Unavailable+" (holdfast volume recover "+v.Name+" --dry-run shows what can be recovered)")
 		}
 		for _, b := range v.Backups {
@@ -205,7 +245,9 @@ func (a *app) recoverCommand() *cobra.Command {
 		Args: args(1, 1), ValidArgsFunction: a.complete(1, a.volumeNames),
 		Long: "Writes made after the copy was taken are lost; --dry-run shows when that was. A dead node may only\n" +
 			"be partitioned and still writing, so remove it first with holdfast node rm. If it rejoins, its old\n" +
-			"data is kept there as a snapshot.",
+			"data is kept there as a snapshot.\n\n" +
+			"A replicated volume fails over by itself. If it cannot, --on NODE forces the promotion of the copy on\n" +
+			"that node, which loses the writes that this copy lacks.",
 		Example: "  holdfast volume recover shop_data --dry-run\n" +
 			"  holdfast volume recover shop_data --on three",
 		RunE: func(cmd *cobra.Command, given []string) error {

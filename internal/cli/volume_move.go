@@ -23,7 +23,7 @@ func (a *app) volumeMoveCommand() *cobra.Command {
 		Args: args(1, 1), ValidArgsFunction: a.complete(1, a.volumeNames),
 		Long: "The volume is copied while its services run. They then stop, the last changes are sent, and they start on\n" +
 			"the new node. Their other volumes move too. If anything fails, they stay where they were. The old node keeps\n" +
-			"the data as a snapshot.",
+			"the data as a snapshot. A replicated volume is switched over to its copy on the new node instead.",
 		Example: "  holdfast volume move game_world --to n2\n  holdfast volume move game_world --cancel",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			var changes api.Changes
@@ -81,7 +81,7 @@ func (a *app) nodeDrainCommand() *cobra.Command {
 			return errors.Join(errs...)
 		},
 	}
-	cmd.Flags().BoolVar(&keep, "keep-volumes", false, "leave volumes, and the replicas that use them, on the node")
+	cmd.Flags().BoolVar(&keep, "keep-volumes", false, "leave local volumes and their replicas on the node; replicated volumes still switch over")
 	cmd.Flags().BoolVarP(&detach, "detach", "d", false, "do not wait for volumes to move")
 	return cmd
 }
@@ -155,9 +155,22 @@ func (a *app) followMoves(ctx context.Context, selected func(holdfast.Move) bool
 // moveText describes the state of m in one line, with node IDs.
 func moveText(m holdfast.Move) string {
 	name := strings.Join(m.Volumes, ", ")
+	from, to, doing := "on "+m.From, "on "+m.To, "switching over to "+m.To
+	switch m.Kind {
+	case holdfast.MoveToReplicated:
+		from, to, doing = "local", "replicated", "converting to a replicated volume"
+	case holdfast.MoveToLocal:
+		from, to, doing = "replicated", "local", "converting to a local volume"
+	}
 	switch {
 	case m.Phase == holdfast.MoveFailed:
-		return fmt.Sprintf("%s stays on %s: %s", name, m.From, m.Reason)
+		return fmt.Sprintf("%s stays %s: %s", name, from, m.Reason)
+	case m.Kind != holdfast.MoveFiles && m.Phase == holdfast.MoveDone:
+		return fmt.Sprintf("%s is %s: unavailable for %s plus the start of its services", name, to, age(m.Ended.Sub(m.Stopped)))
+	case m.Kind != holdfast.MoveFiles && m.Reason != "":
+		return fmt.Sprintf("%s: %s, waiting for %s", name, doing, m.Reason)
+	case m.Kind != holdfast.MoveFiles:
+		return fmt.Sprintf("%s: %s: %s", name, doing, m.Phase)
 	case m.Phase == holdfast.MoveDone:
 		return fmt.Sprintf("%s is on %s: sent %s, unavailable for %s plus the start of its services", name, m.To, size(m.Report.Bytes), age(m.Ended.Sub(m.Stopped)))
 	case m.Reason != "":

@@ -45,7 +45,7 @@ type Config struct {
 func Preflight(ctx context.Context, cfg Config, running bool) []api.Check {
 	checks := []func(context.Context, Config) api.Check{
 		checkKernel, checkCgroups, checkNamespaces, checkAppArmor, checkFirewall, checkImages, checkDisk, checkMemory, checkResolvers, checkClock,
-		checkUnit, checkVMs,
+		checkUnit, checkVMs, checkReplication,
 	}
 	found := make([]api.Check, 0, len(checks))
 	for _, check := range checks {

@@ -37,3 +37,9 @@ func TestExamine(t *testing.T) {
 		}
 	}
 }
+
+func TestNamesWhatReplicationLacks(t *testing.T) {
+	if got, _ := lacksForReplication(t.TempDir()); strings.Join(got, " ") != "/dev/fuse /dev/loop-control ext4 e2fsprogs" {
+		t.Errorf("an empty machine lacks %v", got)
+	}
+}
