@@ -34,7 +34,7 @@ func MoveVolumesOff(snap *store.Snapshot, node string, now time.Time) (actions [
 	p.group()
 	var moving []string
 	for _, h := range snap.VolumeBindings.All("") {
-		if h.Node != node || h.PerNode || h.Lineage != "" || snap.DatabaseIn(h.Volume) != nil || canSwitchOver(snap, h.Volume) || snap.MoveOf(h.Volume) != nil || slices.Contains(moving, h.Volume) {
+		if h.Node != node || h.PerNode || h.Lineage != "" || snap.DatabaseIn(h.Volume) != nil || snap.MoveOf(h.Volume) != nil || slices.Contains(moving, h.Volume) {
 			continue
 		}
 		m, err := p.newMove(h.Volume, "")

@@ -223,9 +223,7 @@ func (n *Node) PowerOff() {
 		l.unplug()
 	}
 	// The last process in the namespace would unmount its file systems. A storage process would then wait for itself.
-	if mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", n.init.Process.Pid)); err == nil {
-		defer mounts.Close()
-	}
+	mounts, _ := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", n.init.Process.Pid)) // nil if it is gone already
 	n.init.Process.Kill() //nolint:errcheck // it may be gone already
 	n.stdin.Close()
 	if n.disk != nil {
@@ -236,6 +234,7 @@ func (n *Node) PowerOff() {
 		n.awaitExit() // must come first: init cannot exit until processes with parents outside the node are reaped
 	}
 	n.init.Wait() //nolint:errcheck // killed
+	mounts.Close()
 	n.nsMu.Lock()
 	n.init = nil
 	n.ns.Close()

@@ -93,7 +93,7 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		all = append(all, list...)
 	}
 	snap, owners := v.state.Snapshot(), v.owners()
-	for name, h := range snap.VolumeBindings.All("") {
+	for _, h := range snap.VolumeBindings.All("") {
 		if _, answered := said[h.Node]; answered || h.Node == v.node || h.PerNode || h.Lineage != "" {
 			continue
 		}

@@ -60,7 +60,7 @@ func groupOf(node *netlab.Node, dir string) string {
 		return ""
 	}
 	args := strings.Split(string(line), "\x00")
-	if strings.Contains(string(line), node.Dir) && len(args) > 1 && slices.Contains([]string{"agent", "gateway", "supervisor", "session-store"}, args[1]) {
+	if strings.Contains(string(line), node.Dir) && len(args) > 1 && slices.Contains([]string{"agent", "gateway", "supervisor", "session-store", "storage"}, args[1]) {
 		return args[1]
 	}
 	if strings.Contains(string(line), node.Dir) && filepath.Base(args[0]) == "conmon" {
