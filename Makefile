@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults agent-outage setup-db db-failover db-admin db-restore db-faults db-gap db-pgbench db-apps db-mutants fsync-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults volume-faults agent-outage setup-db db-failover db-admin db-restore db-faults db-gap db-pgbench db-apps db-mutants fsync-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -86,10 +86,11 @@ lint: ## run gofmt, golangci-lint (which includes go vet) and actionlint
 fmt: ## format all code
 	gofmt -w .
 
-sim: ## simulate the cluster with 10,000 seeds: the planner, the leases, and database failover
+sim: ## simulate the cluster with 10,000 seeds: the planner, the leases, database failover and volume replication
 	$(GO) test ./test/sim -run TestSimulation -timeout 2h -seeds 10000
 	$(GO) test ./internal/plan/liveness -run TestNeverTwoOwners -timeout 2h -seeds 10000
 	$(GO) test ./internal/plan/failover -run TestNoAcknowledgedCommitIsLost -timeout 2h -seeds 10000
+	$(GO) test ./internal/volume/block -run TestNoFlushIsLost -timeout 2h -seeds 10000
 
 whole-app: setup-test build ## cut the power of each node in turn under Django, Celery and PostgreSQL; CUTS=3; FREEJOBS=1 lets workers fetch meanwhile
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAWholeApp -powercuts $(or $(CUTS),3) $(if $(FREEJOBS),-freejobs)
@@ -109,6 +110,9 @@ SEED   ?= $(shell date +%s)
 
 faults: setup-test build ## 100 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
 	$(GO) test ./test/e2e -run 'TestNoSessionIsLostUnderFaults|TestMemberRoutesAfterRebootWithoutQuorum' -v -timeout 2h -faults $(FAULTS) -faultseed $(SEED) -only '$(ONLY)'
+
+volume-faults: setup-test build ## 100 faults on three nodes with two replicated volumes; SEED=n repeats a run
+	$(GO) test ./test/e2e -run TestVolumeSurvivesFaults -v -timeout 3h -volumefaults $(FAULTS) -faultseed $(SEED) -only '$(ONLY)'
 
 agent-outage: setup-test build ## kill the agents of the session leader, a worker and a follower for 60 s each; no request may fail
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -run TestSessionsNeedNoAgent -v -count 1 -agentoutage 60s

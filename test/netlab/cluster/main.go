@@ -28,7 +28,7 @@ const usage = `usage: cluster [-dir DIR] COMMAND
   kill NODE           cut a node's power: no packet tells its peers, and a -disk loses what was not flushed
   boot NODE           switch it on again
   stop NODE           kill -9 of its agent alone; boot starts the next one
-  pause NODE PROCESS  SIGSTOP to its agent, gateway, supervisor or session-store
+  pause NODE PROCESS  SIGSTOP to its agent, gateway, supervisor, session-store or storage
   clock NODE OFFSET   move the wall clock of its Holdfast processes, such as by -3h
   disk NODE FAULT     hang or slow, until heal; fail (EIO) or read-only, until kill
   flush NODE WHAT     routes, addresses, neighbors, sysctls or firewall
