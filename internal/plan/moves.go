@@ -357,12 +357,16 @@ func (p *planner) completeMove(m holdfast.Move) {
 	a.event, a.depends = holdfast.VolumeMoved, []any{&holdfast.NodeStatus{Node: m.To}}
 	for _, volume := range m.Volumes {
 		was, _ := p.snap.VolumeBindings.Get(volume)
+		next := holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: nextEpoch(p.snap, was), Snapshot: m.Report.Snapshots[volume]}
 		switch m.Kind {
-		case holdfast.MoveFiles:
-			a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: nextEpoch(p.snap, was), Snapshot: m.Report.Snapshots[volume]})
-		case holdfast.MoveToReplicated, holdfast.MoveToLocal:
-			a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: was.Epoch, ID: was.ID, Replicated: !was.Replicated})
+		case holdfast.MoveSwitchover: // the binding has followed the primary
+			continue
+		case holdfast.MoveToReplicated:
+			next.ID, next.Replicated = was.ID, true
+		case holdfast.MoveToLocal:
+			next.ID, next.Epoch = was.ID, was.Epoch
 		}
+		a.puts = append(a.puts, &next)
 	}
 	p.add(a)
 }

@@ -186,10 +186,18 @@ func removeCopies(rv holdfast.ReplicatedVolume, reason string, now time.Time) Ac
 	return a
 }
 
+// needed reports whether a service may start. Until then no volume is created, so that one can be imported.
+func (g *volumeGroup) needed() bool {
+	return slices.ContainsFunc(g.services, func(rel *holdfast.Release) bool {
+		svc, _ := g.snap.Services.Get(store.ServiceKey(rel.App, rel.Service))
+		return !svc.Stopped && (rel.Spec.Mode == holdfast.Job || rel.Spec.Scale != nil || svc.DesiredReplicas(&rel.Spec) > 0)
+	})
+}
+
 // plan creates, advances or removes the record of one volume.
 func (g *volumeGroup) plan(volume string) {
 	rv, want, node := g.snap.ReplicatedVolume(volume), g.wanted[volume], cmp.Or(g.boundNode(volume), g.home)
-	usable := want != nil && !gone(g.snap, node) && !g.nodeStatus(node).Dead() && len(g.services) > 0 && g.snap.DatabaseIn(volume) == nil
+	usable := want != nil && !gone(g.snap, node) && !g.nodeStatus(node).Dead() && g.needed() && g.snap.DatabaseIn(volume) == nil
 	switch inUse := g.snap.IsReplicated(volume); {
 	case rv == nil && usable && !inUse:
 		g.newPrimaries[node]++
@@ -284,13 +292,13 @@ func (g *volumeGroup) observeCopy(rv *holdfast.ReplicatedVolume, node string) fa
 		m.Down = "the node is dead"
 		return m
 	}
-	m.Drained = rv.Phase == holdfast.DatabaseSealing && (st.Drained || st.IsDegraded() || !slices.Contains(g.hosts, node) || !g.fits(node))
+	report := g.snap.CopyOn(rv, node)
+	m.Drained = rv.Phase == holdfast.DatabaseSealing && (report.Risk != "" || st.Drained || st.IsDegraded() || !slices.Contains(g.hosts, node) || !g.fits(node))
 	for _, other := range rv.Members {
 		if st.CannotReach(g.nodeStatus(other.Node)) {
 			m.Unreachable = append(m.Unreachable, other.Node)
 		}
 	}
-	report := g.snap.CopyOn(rv, node)
 	m.Replica, m.Status = report.Incarnation, report.MemberStatus
 	if lag, connected := g.snap.CopyOn(rv, rv.Primary).Lag[node]; node == rv.Primary {
 		m.Status.Risk = ""

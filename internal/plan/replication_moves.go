@@ -47,22 +47,31 @@ func (g *volumeGroup) apart() bool {
 	return slices.ContainsFunc(g.volumes, func(volume string) bool { return g.snap.IsReplicated(volume) && g.boundNode(volume) != g.home })
 }
 
+// suitable reports whether the primaries may be on node.
+func (g *volumeGroup) suitable(node string) bool {
+	return slices.Contains(g.hosts, node) && !g.nodeStatus(node).Drained && !g.nodeStatus(node).Dead() && !slices.ContainsFunc(g.volumes, func(volume string) bool {
+		rv := g.snap.ReplicatedVolume(volume)
+		if rv == nil || rv.Primary != node {
+			return false
+		}
+		mount := g.snap.CopyOn(rv, node).Mount
+		return !mount.Mounted && mount.Error != "" && g.due(rv.Since.Add(retryMoveAfter))
+	})
+}
+
 // neededMove returns the move that rv needs, and why; "" if it needs none.
 func (g *volumeGroup) neededMove(rv *holdfast.ReplicatedVolume) (kind holdfast.MoveKind, to, why string) {
-	suitable := func(node string) bool {
-		return slices.Contains(g.hosts, node) && !g.nodeStatus(node).Drained && !g.nodeStatus(node).Dead()
-	}
 	switch inUse, wanted := g.snap.IsReplicated(rv.Volume), g.wanted[rv.Volume] != nil; {
-	case !inUse && wanted && len(g.services) > 0 && g.whyFixed(rv.Volume) == "":
+	case !inUse && wanted && g.needed() && g.whyFixed(rv.Volume) == "":
 		return holdfast.MoveToReplicated, rv.Primary, "it has x-holdfast.replicas"
 	case !inUse:
-	case rv.Primary != g.home && suitable(g.home):
+	case rv.Primary != g.home && g.suitable(g.home):
 		return holdfast.MoveSwitchover, g.home, "its services also use a volume there"
 	case !wanted:
 		return holdfast.MoveToLocal, rv.Primary, "it no longer has x-holdfast.replicas"
-	case !suitable(rv.Primary):
-		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return suitable(node) && g.fits(node) }); i >= 0 {
-			return holdfast.MoveSwitchover, rv.Sync[i], "its node is drained, or may not run its services"
+	case !g.suitable(rv.Primary):
+		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.suitable(node) && g.fits(node) }); i >= 0 {
+			return holdfast.MoveSwitchover, rv.Sync[i], "its node is drained, or cannot run its services"
 		}
 	}
 	return "", "", ""
@@ -125,6 +134,9 @@ func forcePromotion(snap *store.Snapshot, rv holdfast.ReplicatedVolume, on strin
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s is replicated: choose the copy to promote with --on NODE; holdfast volume ls lists them", rv.Volume)
 	case rv.Member(on) == nil || snap.NodeStatus(on).Dead() || !failover.CanForce(c.State):
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "node %s has no usable copy of volume %s", snap.NodeName(on), rv.Volume)
+	case !gone(snap, rv.Primary) && snap.NodeStatus(rv.Primary).Dead():
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "node %[1]s may be cut off and still write to volume %[2]s: make sure that it is off, "+
+			"then remove it (holdfast node rm %[1]s)", snap.NodeName(rv.Primary), rv.Volume)
 	case c.Partial:
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "the copy of volume %s on node %s was being resynchronized, and is inconsistent", rv.Volume, snap.NodeName(on))
 	}

@@ -56,3 +56,26 @@ func TestANodeOnlyReportsOnMovesToItself(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeOnlyReportsOnItsCopiesOfReplicatedVolumes(t *testing.T) {
+	on := func(volume, node string) *holdfast.ReplicatedVolume {
+		return &holdfast.ReplicatedVolume{Database: holdfast.Database{Volume: volume, ID: "id", Members: []holdfast.DatabaseMember{{Node: "n1"}, {Node: node}}}}
+	}
+	v := newWorld(t, on("own", "n2"), on("other", "n3"), &holdfast.VolumeBinding{Volume: "own", Node: "n2", Replicated: true}).view
+	v.Node = "n2"
+	for key, record := range map[string]any{
+		"volumecopies/own/id/n2":     holdfast.VolumeCopy{Volume: "own", ID: "id", Node: "n2"},
+		"volumecopies/own/id/n1":     holdfast.VolumeCopy{Volume: "own", ID: "id", Node: "n1"},
+		"volumecopies/other/id/n2":   holdfast.VolumeCopy{Volume: "other", ID: "id", Node: "n2"},
+		"replicatedvolumes/other/id": on("other", "n2"),
+		"bindings/own":               nil,
+	} {
+		op := store.Op{Key: "holdfast/" + key}
+		if record != nil {
+			op.Value, _ = json.Marshal(record)
+		}
+		if _, err := v.Commit(t.Context(), nil, []store.Op{op}); (err == nil) != (key == "volumecopies/own/id/n2") {
+			t.Errorf("%s: %v", key, err)
+		}
+	}
+}

@@ -70,15 +70,11 @@ func (s *Store) Unlink(name string) error {
 	if len(info.Users) > 0 {
 		return holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s", name, info.Users[0])
 	}
-	if h := s.binding(name); !h.Replicated && h.ID == info.ID && (h.Node == s.node || exists(filepath.Join(s.root(name), localDir))) {
-		return replace(filepath.Join(s.root(name), localDir), filepath.Join(s.root(name), dataDir))
+	h, local := s.binding(name), filepath.Join(s.root(name), localDir)
+	if _, err := os.Lstat(local); h.Replicated || h.ID != info.ID || errors.Is(err, fs.ErrNotExist) {
+		return s.Discard(s.root(name))
 	}
-	return s.Discard(s.root(name))
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
+	return replace(local, filepath.Join(s.root(name), dataDir))
 }
 
 // replace atomically and durably renames the tree from to its sibling to, and deletes what was there.
@@ -132,6 +128,7 @@ type Conversion struct {
 	store  *Store
 	name   string
 	result string
+	linked bool // when it began
 	mirror *mirror
 }
 
@@ -141,7 +138,7 @@ func (s *Store) Convert(ctx context.Context, name string) (*Conversion, error) {
 		return nil, err
 	}
 	c := &Conversion{store: s, name: name, result: filepath.Join(s.MountPoint(name), dataDir)}
-	if s.Linked(name) {
+	if c.linked = s.Linked(name); c.linked {
 		c.result = filepath.Join(s.root(name), localDir)
 	}
 	c.mirror = newMirror(s.data(name), filepath.Join(filepath.Dir(c.result), nextDir))
@@ -155,7 +152,7 @@ func (s *Store) Convert(ctx context.Context, name string) (*Conversion, error) {
 		took = time.Since(began)
 	}
 	if err != nil {
-		return nil, errors.Join(err, c.Close())
+		return nil, errors.Join(err, os.RemoveAll(c.mirror.dst))
 	}
 	return c, nil
 }
@@ -177,5 +174,10 @@ func (c *Conversion) Finish(ctx context.Context) error {
 	return replace(c.mirror.dst, c.result)
 }
 
-// Close deletes what an unfinished conversion has copied.
-func (c *Conversion) Close() error { return os.RemoveAll(c.mirror.dst) }
+// Close deletes what the conversion has copied, unless the binding has made that the volume. Call it only once that is decided.
+func (c *Conversion) Close() error {
+	if c.store.binding(c.name).Replicated != c.linked {
+		return nil
+	}
+	return errors.Join(os.RemoveAll(c.mirror.dst), os.RemoveAll(c.result))
+}

@@ -202,6 +202,16 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 		}
 	})
 	l.checkCopies()
+	home = l.home()
+	l.during("no agent and no standby", home, func() {
+		home.KillAgent()
+		l.segment.Isolate(home)
+		if err := home.Command("sh", "-c", "echo x | dd of=$0 conv=fsync", volumePath(home, "extra", "file")).Run(); err == nil { // it must not hang
+			t.Error("an isolated primary has acknowledged a write")
+		}
+		l.segment.Heal()
+		home.StartAgain()
+	})
 	l.during("power cut of all nodes", home, l.cutAllPower)
 	l.checkCopies()
 	l.during("move", l.home(), func() { l.run("volume", "move", "shop_data") })

@@ -73,7 +73,7 @@ func (m *Manager) directMounters(ctx context.Context, snap *store.Snapshot) {
 		s := &situation{binding: snap.BindingOn(w.name, m.Node)}
 		if rv := snap.ReplicatedVolume(w.name); rv != nil && rv.Primary == m.Node {
 			c := st.Copies[rv.ID]
-			s.rv, s.exported, s.alone = rv, c.Exported, len(rv.Sync) > 0 && len(c.Lag) == 0
+			s.rv, s.exported, s.alone = rv, c.Exported, alone(rv, c.VolumeCopy)
 			s.leads = rv.Open && c.Incarnation == rv.Replica && c.State == holdfast.MemberPrimary && !s.alone
 		}
 		if move := snap.MoveOf(w.name); move != nil && move.From == m.Node && move.Kind != holdfast.MoveFiles {
@@ -169,7 +169,7 @@ func (w *mounter) unmount() error {
 	w.state.Mounted = false
 	w.publish()
 	if w.state.Done != holdfast.MoveFinishing {
-		w.forgetMove() // what it has copied may not be on the disk
+		w.conversion, w.state.Done = nil, "" // what it has copied may not be on the disk
 	}
 	err := unmount(w.fs.point)
 	if err == nil {
@@ -251,7 +251,7 @@ func (w *mounter) whyUnusable(s *situation) string {
 
 // handOver writes out and unmounts the file system, so that a switchover also keeps what the services did not flush.
 func (w *mounter) handOver(move *holdfast.Move) error {
-	if w.state.Move = move.ID; w.fs != nil {
+	if w.joinMove(move); w.fs != nil {
 		if err := w.Volumes.Unlink(w.name); err != nil {
 			return err
 		}
@@ -262,7 +262,7 @@ func (w *mounter) handOver(move *holdfast.Move) error {
 			return err
 		}
 	}
-	w.state.Move, w.state.Done = move.ID, holdfast.MoveFinishing
+	w.state.Done = holdfast.MoveFinishing
 	return nil
 }
 
@@ -271,10 +271,7 @@ func (w *mounter) convert(ctx context.Context, move *holdfast.Move) (err error) 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w.cancelStep.Store(&cancel)
-	if w.state.Move != move.ID {
-		w.state.Move, w.state.Error = move.ID, "" // an error now fails the move
-	}
-	if w.state.Done == "" {
+	if w.joinMove(move); w.state.Done == "" {
 		if w.conversion, err = w.Volumes.Convert(ctx, w.name); err != nil {
 			return fmt.Errorf("copy the files of volume %s: %w", w.name, err)
 		}
@@ -289,6 +286,14 @@ func (w *mounter) convert(ctx context.Context, move *holdfast.Move) (err error) 
 	return nil
 }
 
+// joinMove makes the errors from now on fail move.
+func (w *mounter) joinMove(move *holdfast.Move) {
+	if w.state.Move != move.ID {
+		w.state.Move, w.state.Error = move.ID, ""
+	}
+}
+
+// forgetMove cleans up after a move that has ended.
 func (w *mounter) forgetMove() {
 	if w.conversion != nil {
 		_ = w.conversion.Close() // otherwise the next conversion deletes its files

@@ -12,7 +12,9 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -87,6 +89,7 @@ type process struct {
 	port    sideport.Port
 	limiter *rate.Limiter
 	changed chan struct{}
+	polled  atomic.Bool // by an agent, since the last check
 
 	mu      sync.Mutex
 	orders  orders
@@ -124,6 +127,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer end()
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { p.listen(ctx); return nil })
+	group.Go(func() error { p.failOrphans(ctx); return nil })
 	group.Go(func() error { return subprocess.ServeHTTP(ctx, admin, p.adminHandler()) })
 	next := &successor{process: p}
 	group.Go(func() error {
@@ -155,6 +159,28 @@ func (p *process) listen(ctx context.Context) {
 		}
 		reported = fmt.Sprint(err)
 	}
+}
+
+// failOrphans fails the primaries that wait for a standby while no agent runs. An agent that waits for such a volume cannot exit,
+// so no other could start and bring new orders.
+func (p *process) failOrphans(ctx context.Context) {
+	for pause.For(ctx, 5*pollEvery) == nil {
+		if p.polled.Swap(false) {
+			continue
+		}
+		p.mu.Lock()
+		for id, c := range p.copies {
+			if rv := p.orders.Volumes[id]; rv != nil && c.device != nil && alone(rv, c.Status()) {
+				go c.Fail(errors.New("it has neither an agent nor a standby"))
+			}
+		}
+		p.mu.Unlock()
+	}
+}
+
+// alone reports whether a primary needs a standby, and none that would do is connected.
+func alone(rv *holdfast.ReplicatedVolume, primary holdfast.VolumeCopy) bool {
+	return len(rv.Sync) > 0 && !slices.ContainsFunc(rv.Sync, func(node string) bool { _, ok := primary.Lag[node]; return ok })
 }
 
 func (p *process) peer(node string) peer {
@@ -235,6 +261,7 @@ func (p *process) adminHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, "%s %d\n", p.Version, os.Getpid()) })
 	mux.HandleFunc("POST /status", func(w http.ResponseWriter, r *http.Request) {
+		p.polled.Store(true)
 		select {
 		case <-p.changed:
 		case <-time.After(pollEvery):

@@ -325,6 +325,8 @@ func (v Local) bindHere(ctx context.Context, name string) (api.VolumeInfo, error
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if was, known := snap.VolumeBindings.Get(name); !known && !snap.BindingOn(name, v.node).PerNode {
 			tx.Put(&holdfast.VolumeBinding{Volume: name, Node: v.node, Since: time.Now()})
+		} else if known && was.Replicated && !v.store.Linked(name) {
+			return holdfast.Errorf(holdfast.ErrConflict, "its services have created it meanwhile: stop them, remove it, and try again")
 		} else if nodeIsGone(snap, name) {
 			info, err := v.store.Inspect(name)
 			if err != nil {

@@ -67,7 +67,9 @@ func (fs *fileSystem) use(random *rand.Rand) {
 		fs.last++
 		fs.current[at] = fs.last * uint64(min(kind, 1))
 		replaced := fs.latest != fs
-		fs.allowed[at] = append(fs.allowed[at], fs.current[at])
+		if !replaced {
+			fs.allowed[at] = append(fs.allowed[at], fs.current[at])
+		}
 		fs.mu.Unlock()
 		if le.PutUint64(data, fs.current[at]); kind == 0 {
 			err = fs.device.Discard(at*Size, Size)
@@ -201,12 +203,21 @@ func TestNoFlushIsLost(t *testing.T) {
 func TestSimulationCatchesMutants(t *testing.T) {
 	for name, broken := range map[string]mutant{
 		"early acknowledgment": {orders: func(_ string, rv *holdfast.ReplicatedVolume) { rv.Sync = nil }},
-		"stale copy promoted":  {report: func(_ *holdfast.ReplicatedVolume, c *holdfast.VolumeCopy) { c.Position.Offset = 0 }},
-		"no fencing": {report: func(rv *holdfast.ReplicatedVolume, c *holdfast.VolumeCopy) {
-			if rv.Phase == holdfast.DatabaseSealing && c.State == holdfast.MemberStandby { // before it has stopped replicating
-				c.State, c.Epoch, c.Position.Offset = holdfast.MemberSealed, rv.Epoch, rv.Floor.Offset
-			}
-		}},
+		"stale copy promoted":  {report: func(_ *holdfast.ReplicatedVolume, _ *Member, c *holdfast.VolumeCopy) { c.Position.Offset = 0 }},
+		"no fencing": { // members report their true positions, but keep replicating
+			orders: func(_ string, rv *holdfast.ReplicatedVolume) {
+				if rv.Phase == holdfast.DatabaseSealing {
+					rv.Phase = holdfast.DatabaseActive
+				}
+			},
+			report: func(rv *holdfast.ReplicatedVolume, m *Member, c *holdfast.VolumeCopy) {
+				m.mu.Lock()
+				defer m.mu.Unlock()
+				if rv.Phase == holdfast.DatabaseSealing && m.disk != nil && !m.emptyLocked() {
+					c.State, c.Position = holdfast.MemberSealed, m.disk.Position
+				}
+			},
+		},
 	} {
 		for seed := uint64(0); ; seed++ {
 			if lost, _ := simulate(t, seed, broken); lost != nil {
@@ -283,6 +294,20 @@ func TestCorruptBlocksAreRepairedOrReported(t *testing.T) {
 		}
 		if err := device.Read(got, 0); err == nil || l.node("a").member.Load().Status().Warning == "" {
 			l.t.Errorf("a block that is corrupt everywhere is not reported: %v", err)
+		}
+	})
+}
+
+func TestLostChecksumsDoNotEraseOtherCopies(t *testing.T) {
+	inLab(t, 1, 2, func(l *lab) {
+		device, want := l.filled()
+		labFile{labDisk: l.node("a").disk, name: "sums"}.Punch(0, labBlocks*sumSize)
+		l.must(device.Write(want[:Size], 0), device.Flush())
+		l.kill(l.node("b"), true)
+		l.mend(l.node("b"))
+		got := make([]byte, len(want))
+		if l.must(l.settle().Read(got, 0)); !bytes.Equal(got, want) || !bytes.Equal(l.node("b").image(), want) {
+			l.t.Error("blocks were taken for holes")
 		}
 	})
 }

@@ -157,7 +157,7 @@ type lab struct {
 // mutant breaks the protocol.
 type mutant struct {
 	orders func(node string, rv *holdfast.ReplicatedVolume)
-	report func(rv *holdfast.ReplicatedVolume, c *holdfast.VolumeCopy)
+	report func(rv *holdfast.ReplicatedVolume, m *Member, c *holdfast.VolumeCopy)
 }
 
 func newLab(t *testing.T, seed uint64, copies int) *lab {
@@ -262,7 +262,7 @@ func (l *lab) step() {
 			}
 			if l.random.IntN(3) > 0 {
 				if n.report = m.Status(); l.mutant.report != nil {
-					l.mutant.report(l.rv, &n.report)
+					l.mutant.report(l.rv, m, &n.report)
 				}
 			}
 			seen.Down, seen.Replica, seen.Status = "", n.report.Incarnation, n.report.MemberStatus

@@ -55,6 +55,16 @@ func (m *Member) repairLocked(msg message) error {
 	return m.checkLocked(m.disk.write(msg.at(), msg.sums(), msg.data()))
 }
 
+// restoreSumsLocked replaces the erased checksums of the blocks in msg with those of another copy, where they match the data.
+func (m *Member) restoreSumsLocked(msg message, theirs []byte) error {
+	for i := range msg.n() {
+		if sum := m.disk.sum(msg.data()[i*Size:][:Size]); sum == entry(theirs, i) {
+			le.PutUint64(msg.sums()[i*sumSize:], sum)
+		}
+	}
+	return m.checkLocked(m.disk.write(msg.at(), msg.sums(), msg.data()))
+}
+
 // keepUp does the periodic work until ctx is done.
 func (m *Member) keepUp(ctx context.Context) {
 	for pause.For(ctx, upkeepEvery) == nil {
@@ -115,30 +125,39 @@ func (m *Member) scrubWhenDue(ctx context.Context) {
 func (m *Member) scrub(ctx context.Context) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c, step := m.disk, min(maxRun, regionBlocks)
+	c := m.disk
 	if c == nil {
 		return
 	}
 	c.image.Evict()
-	buf := newWrite(0, step)
-	for at := int64(0); at < count(c.digests)*regionBlocks; at += step {
-		if entry(c.digests, at/regionBlocks) == empty {
-			continue
-		}
-		if _, err := m.readLocked(at, buf.sums(), buf.data()); err != nil {
+	for region := int64(0); region < count(c.digests); region++ {
+		if entry(c.digests, region) != empty && m.scrubRegionLocked(ctx, region) != nil {
 			return
-		}
-		for full := true; full; {
-			full = len(m.corrupt) >= maxCorrupt
-			m.mu.Unlock()
-			err := m.cfg.Throttle(ctx, len(buf.data()))
-			if full {
-				err = pause.For(ctx, upkeepEvery)
-			}
-			if m.mu.Lock(); err != nil || m.disk != c {
-				return
-			}
 		}
 	}
 	_ = m.checkLocked(c.save(func(s *state) { s.Scrubbed = time.Now().Unix() }))
+}
+
+// scrubRegionLocked releases the lock while it is throttled. It skips holes if the region's digest vouches for them.
+func (m *Member) scrubRegionLocked(ctx context.Context, region int64) error {
+	c, step := m.disk, min(maxRun/8, regionBlocks)
+	sums, err := c.regionSums(region)
+	vouched := c.sum(sums) == entry(c.digests, region)
+	for i := int64(0); i < regionBlocks && err == nil; i += step {
+		if vouched && allZero(sums[i*sumSize:][:step*sumSize]) {
+			continue
+		}
+		full := len(m.corrupt) >= maxCorrupt
+		m.mu.Unlock()
+		if err = m.cfg.Throttle(ctx, int(step*Size)); full {
+			err, i = pause.For(ctx, upkeepEvery), i-step
+		}
+		if m.mu.Lock(); m.disk != c {
+			return ErrClosed
+		}
+		if buf := newWrite(region*regionBlocks+i, step); !full && err == nil {
+			_, err = m.readLocked(buf.at(), buf.sums(), buf.data())
+		}
+	}
+	return err
 }

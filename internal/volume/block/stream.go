@@ -151,7 +151,7 @@ func (p *Primary) with(s *standby, f func() error) error {
 }
 
 func (p *Primary) send(ctx context.Context, s *standby, conn net.Conn) error {
-	for out := bufio.NewWriterSize(conn, batchSize); ; {
+	for out := bufio.NewWriterSize(conn, 16<<10); ; { // one TLS record
 		var msg message
 		p.m.mu.Lock()
 		if len(s.queue) > 0 {
@@ -259,18 +259,21 @@ func (p *Primary) sendDifferencesLocked(s *standby, at int64, theirs []byte) (se
 		for end = i; entry(own, end) != entry(theirs, end) && (entry(own, end) == empty) == hole; {
 			end++
 		}
-		switch {
-		case end == i:
-		case hole:
-			s.enqueue(newMessage(opDiscard, at+i, end-i, 0))
-		default:
-			msg := newWrite(at+i, end-i)
-			if _, err := p.m.readLocked(at+i, msg.sums(), msg.data()); err != nil {
-				return 0, err
-			}
-			s.enqueue(msg)
-			sent += len(msg.data())
+		if end == i {
+			continue
 		}
+		msg := newWrite(at+i, end-i)
+		corrupt, err := p.m.readLocked(at+i, msg.sums(), msg.data())
+		if err == nil && hole && len(corrupt) > 0 {
+			err = p.m.restoreSumsLocked(msg, theirs[i*sumSize:])
+		}
+		if err != nil {
+			return 0, err
+		}
+		if sent += len(msg.data()); hole && len(corrupt) == 0 {
+			msg = newMessage(opDiscard, at+i, end-i, 0)
+		}
+		s.enqueue(msg)
 	}
 	return sent, nil
 }

@@ -80,7 +80,7 @@ func measure(n *netlab.Node, name, dir string, writers int) float64 {
 }
 
 func measureIdle(t netlab.TB, n *netlab.Node, volumes int) {
-	const settle, window = 30 * time.Second, 20 * time.Second
+	const settle, window = 90 * time.Second, 20 * time.Second // new copies are scrubbed after a minute
 	time.Sleep(settle)
 	before := procs.Of(t, n, "")
 	time.Sleep(window)

@@ -1,0 +1,196 @@
+package plan_test
+
+import (
+	"errors"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan"
+)
+
+// volumeWorld runs service app with the volumes data and logs. Its nodes obey at once, except for what tamper changes.
+type volumeWorld struct {
+	*scripted
+	tamper func(*holdfast.VolumeCopy)
+}
+
+func newVolumeWorld(t *testing.T, nodes ...string) *volumeWorld {
+	w := &volumeWorld{scripted: &scripted{world: newWorld(t), specs: map[string]holdfast.Spec{}}, tamper: func(*holdfast.VolumeCopy) {}}
+	for _, n := range nodes {
+		w.do("node " + n)
+	}
+	w.run("members a b c", "confirm", "service app kind=stateful order=stop-first volume=data volume=logs")
+	return w
+}
+
+func (w *volumeWorld) deployCopies(copies int) {
+	d := shop(w.specs["app"])
+	d.Volumes = map[string]holdfast.Volume{}
+	for _, key := range []string{"data", "logs"} {
+		v := holdfast.Volume{Name: "shop_" + key}
+		if copies > 1 {
+			v.Replication = &holdfast.Replication{Replicas: copies, Size: holdfast.MinVolumeSize, Durability: holdfast.DurabilityRequired}
+		}
+		d.Volumes[key] = v
+	}
+	w.deploy(d)
+	w.run("confirm")
+}
+
+// run runs script commands, and lets the cluster settle after each.
+func (w *volumeWorld) run(commands ...string) {
+	w.t.Helper()
+	for _, command := range commands {
+		w.do(command)
+		for round, changed := 0, true; changed; round++ {
+			if done := w.settle(); round == 100 {
+				w.t.Fatalf("%s does not settle: %v", command, done)
+			}
+			changed = false
+			for _, rv := range w.snap().ReplicatedVolumes.All("") {
+				for _, m := range rv.Members {
+					if c := w.reportOf(rv, m.Node); !w.snap().NodeStatus(m.Node).Dead() && !reflect.DeepEqual(c, w.snap().CopyOn(rv, m.Node)) {
+						w.put(&c)
+						changed = true
+					}
+				}
+			}
+		}
+	}
+}
+
+func (w *volumeWorld) reportOf(rv *holdfast.ReplicatedVolume, node string) holdfast.VolumeCopy {
+	c := holdfast.VolumeCopy{Volume: rv.Volume, ID: rv.ID, Node: node, Incarnation: node}
+	c.State, c.Epoch, c.Position.Timeline = holdfast.MemberStandby, rv.Epoch, max(rv.Timeline, 1)
+	switch {
+	case rv.Phase == holdfast.DatabaseSealing:
+		c.State = holdfast.MemberSealed
+	case node == rv.Primary && rv.Phase == holdfast.DatabaseDemoting:
+		c.State = holdfast.MemberDemoted
+	case node == rv.Primary:
+		c.State, c.SystemID, c.Lag, c.Mount.Mounted = holdfast.MemberPrimary, rv.ID, map[string]int64{}, true
+		for _, m := range rv.Members {
+			c.Lag[m.Node] = 0
+		}
+	}
+	if m := w.snap().MoveOf(rv.Volume); m != nil && m.From == node {
+		c.Mount.Move, c.Mount.Done = m.ID, m.Phase
+	}
+	w.tamper(&c)
+	return c
+}
+
+// expect checks that the service runs on the primary of both volumes, and where their copies are.
+func (w *volumeWorld) expect(primary, copies string) {
+	w.t.Helper()
+	for _, volume := range []string{"shop_data", "shop_logs"} {
+		var nodes []string
+		if rv := w.snap().ReplicatedVolume(volume); rv != nil && w.snap().IsReplicated(volume) {
+			for _, m := range rv.Members {
+				nodes = append(nodes, m.Node)
+			}
+		}
+		if on := w.snap().BindingOn(volume, "").Node; on != primary || strings.Join(nodes, "") != copies {
+			w.t.Fatalf("%s is on %s with copies on %v, want %s and %s", volume, on, nodes, primary, copies)
+		}
+	}
+	if r := w.replica("app", 1); r.Node != primary || r.Desired != holdfast.Run {
+		w.t.Fatalf("the service does not run on %s:\n%s", primary, w.ps())
+	}
+}
+
+func TestLinkedVolumesMeetAfterAFailover(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c")
+	w.deployCopies(3)
+	w.expect("a", "abc")
+	w.tamper = func(c *holdfast.VolumeCopy) {
+		if c.Volume == "shop_data" && c.Node == "c" {
+			c.Position.Offset++
+		}
+	}
+	w.run("hear a dead")
+	w.expect("c", "abc")
+}
+
+func TestCopiesSpreadOverZonesAndAreRebuilt(t *testing.T) {
+	w := newVolumeWorld(t, "a zone=1", "b zone=1", "c zone=2", "d zone=3", "e zone=3")
+	w.deployCopies(3)
+	w.expect("a", "acd")
+	w.run("hear d dead", "after 9m")
+	w.expect("a", "acd")
+	w.run("after 1m")
+	w.expect("a", "ace")
+	w.run("move shop_logs b")
+	w.expect("b", "bce")
+	w.deployCopies(2)
+	w.expect("b", "bc")
+}
+
+func TestFailoverAvoidsANodeThatCannotMount(t *testing.T) {
+	for after, tamper := range map[string]func(*holdfast.VolumeCopy){
+		"after 0s": func(c *holdfast.VolumeCopy) { c.Risk = "the node has no /dev/fuse" },
+		"after 1m": func(c *holdfast.VolumeCopy) {
+			if c.Mount.Done != holdfast.MoveFinishing {
+				c.Mount = holdfast.VolumeMount{Error: "no free loop device"}
+			}
+		},
+	} {
+		w := newVolumeWorld(t, "a", "b", "c")
+		w.tamper = func(c *holdfast.VolumeCopy) {
+			if c.Node == "b" {
+				tamper(c)
+			}
+		}
+		w.deployCopies(3)
+		w.run("hear a dead", after)
+		w.expect("c", "abc")
+	}
+}
+
+func TestInterruptedConversionKeepsTheLocalVolume(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c")
+	w.deployCopies(1)
+	w.run("created")
+	w.tamper = func(c *holdfast.VolumeCopy) { c.Mount.Done = holdfast.MoveCopying }
+	w.deployCopies(3)
+	if m := w.snap().MoveOf("shop_data"); m == nil || m.Phase != holdfast.MoveFinishing || len(m.Volumes) != 2 {
+		t.Fatalf("the conversion is %+v", m)
+	}
+	w.run("hear a dead", "hear a back", "confirm", "hear a well")
+	w.expect("a", "")
+	w.tamper = func(*holdfast.VolumeCopy) {}
+	w.run("after 1m")
+	w.expect("a", "abc")
+	w.deployCopies(1)
+	w.expect("a", "")
+}
+
+func TestForcedPromotionNeedsTheOldPrimaryRemoved(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c", "d", "e")
+	w.run("members d e", "confirm", "confirm")
+	w.deployCopies(3)
+	w.run("hear a,b dead", "after 1m")
+	if _, err := plan.Recover(w.snap(), "shop_data", "c", false, w.now); !errors.Is(err, holdfast.ErrConflict) || w.snap().ReplicatedVolume("shop_data").Open {
+		t.Fatalf("a and b may still acknowledge writes: %v", err)
+	}
+	w.run("remove a", "after 1m", "recover shop_data c", "recover shop_logs c")
+	if rv := w.snap().ReplicatedVolume("shop_data"); !rv.Open || rv.Primary != "c" || !slices.Contains(rv.Sync, "d") {
+		t.Errorf("got %+v", rv)
+	}
+}
+
+func TestRemovedVolumeStaysAbsentForAnImport(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c")
+	w.deployCopies(3)
+	if _, err := plan.RemoveCopies(w.snap(), "shop_data", w.now); !errors.Is(err, holdfast.ErrConflict) {
+		t.Fatalf("remove a volume in use: %v", err)
+	}
+	w.run("stop app", "after 48h")
+	w.request(plan.RemoveCopies(w.snap(), "shop_data", w.now))
+	if w.run("plan"); w.snap().ReplicatedVolume("shop_data") != nil {
+		t.Error("the volume was created again")
+	}
+}
