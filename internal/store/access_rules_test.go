@@ -107,7 +107,12 @@ var workerRules = map[string][]workerRule{
 		{"w", `{"node":"w"}`, "read create change delete"},
 		{"m", `{"node":"m"}`, "read"},
 	},
-	"owners": {{"data", `{"volume":"data","app":"shop"}`, "read"}},
+	"owners":            {{"data", `{"volume":"data","app":"shop"}`, "read"}},
+	"replicatedvolumes": {{"data/1", `{"volume":"data","id":"1","primary":"w"}`, "read"}},
+	"volumecopies": {
+		{"data/1/w", `{"volume":"data","id":"1","node":"w"}`, "read delete"}, // it is not a member of that volume
+		{"data/1/m", `{"volume":"data","id":"1","node":"m"}`, "read"},
+	},
 	"principals": {
 		{"node/w", `{"identity":"node/w"}`, "read"},
 		{"user/ada", `{"identity":"user/ada"}`, "read"},

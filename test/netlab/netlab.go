@@ -224,7 +224,7 @@ func (n *Node) PowerOff() {
 	}
 	// The last process in the namespace would unmount its file systems. A storage process would then wait for itself.
 	mounts, _ := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", n.init.Process.Pid)) // nil if it is gone already
-	n.init.Process.Kill() //nolint:errcheck // it may be gone already
+	n.init.Process.Kill()                                                    //nolint:errcheck // it may be gone already
 	n.stdin.Close()
 	if n.disk != nil {
 		n.onDisk("cut off", (*blockDisk).fail)

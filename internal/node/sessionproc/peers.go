@@ -81,10 +81,9 @@ func (p *peers) run(ctx context.Context) {
 
 func (p *peers) refresh(ctx context.Context) error {
 	return p.port.Refresh(ctx, sideport.Config{
-		DataDir: p.cfg.DataDir, ListenFile: p.cfg.ListenFile(), Offset: cluster.SessionPortOffset, Listener: cluster.Listener{
-			Log: p.cfg.Log, Streams: streams(p.accept),
-			Admit: func(id cluster.Identity) error { return authorize(p.state.Snapshot(), id, host.ClientStream) },
-		},
+		DataDir: p.cfg.DataDir, ListenFile: p.cfg.ListenFile(), Offset: cluster.SessionPortOffset,
+		Log: p.cfg.Log, Streams: streams(p.accept),
+		Admit: func(id cluster.Identity) error { return authorize(p.state.Snapshot(), id, host.ClientStream) },
 	})
 }
 

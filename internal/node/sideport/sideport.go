@@ -5,6 +5,7 @@ package sideport
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"math"
 	"net"
 	"os"
@@ -18,10 +19,14 @@ import (
 
 // Config configures a Port.
 type Config struct {
-	DataDir    string           // the agent's
-	ListenFile string           // has the agent's --listen
-	Offset     int              // from the cluster port
-	Listener   cluster.Listener // without Credentials
+	DataDir    string // the agent's
+	ListenFile string // has the agent's --listen
+	Offset     int    // from the cluster port
+
+	// These are as in cluster.Listener.
+	Admit   func(cluster.Identity) error
+	Streams map[string]func(context.Context, *cluster.Conn)
+	Log     *slog.Logger
 }
 
 // Port is a port that follows the node's credentials and address. The zero value is closed. Only Endpoint is safe for concurrent use.
@@ -68,8 +73,7 @@ func (p *Port) Refresh(ctx context.Context, cfg Config) error {
 	e := p.Endpoint()
 	if e == nil || e.address != string(address) || !e.Credentials.Follow(creds) {
 		p.Close()
-		e = &Endpoint{address: string(address), Listener: cfg.Listener}
-		e.Credentials = creds
+		e = &Endpoint{address: string(address), Listener: cluster.Listener{Credentials: creds, Admit: cfg.Admit, Streams: cfg.Streams, Log: cfg.Log}}
 		e.Life, e.end = context.WithCancel(ctx)
 		p.endpoint.Store(e)
 	}

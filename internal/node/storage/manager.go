@@ -53,7 +53,8 @@ func (cfg Config) start(cmd *exec.Cmd) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	if err := errors.Join(unprotected, os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("-1000"), 0)); err != nil {
+	killable := os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("-1000"), 0)
+	if err := errors.Join(unprotected, killable); err != nil {
 		cfg.Log.Warn("protect the storage process from memory pressure, which needs CAP_SYS_RESOURCE", "err", err)
 	}
 	return nil

@@ -148,10 +148,11 @@ func signal(c chan<- struct{}) {
 // listen keeps the port open until ctx is done.
 func (p *process) listen(ctx context.Context) {
 	defer p.port.Close()
-	cfg := sideport.Config{DataDir: p.DataDir, ListenFile: p.ListenFile, Offset: cluster.StoragePortOffset, Listener: cluster.Listener{
+	cfg := sideport.Config{
+		DataDir: p.DataDir, ListenFile: p.ListenFile, Offset: cluster.StoragePortOffset,
 		Log: p.Log, Streams: map[string]func(context.Context, *cluster.Conn){stream: p.servePeer},
 		Admit: func(id cluster.Identity) error { return cluster.Admitted(p.peer(id.ID).Principal, id) },
-	}}
+	}
 	for reported, wait := "", time.Duration(0); pause.For(ctx, wait) == nil; wait = pollEvery {
 		err := p.port.Refresh(ctx, cfg)
 		if err != nil && err.Error() != reported {
