@@ -33,9 +33,9 @@ func (p *planner) reap() {
 	p.reapEvents()
 	p.reapAudit()
 	p.reapFixedBindings()
+	p.reapOccupancies()
 	p.reapVolumes()
 	p.reapDatabases()
-	p.reapOccupancies()
 	p.reapNodes()
 }
 
@@ -81,6 +81,7 @@ func (p *planner) reapChanged(apps []string, c changes) {
 	p.reapEvents()
 	p.reapAudit()
 	p.reapFixedBindings()
+	p.reapOccupancies()
 }
 
 // reapServices deletes old replicas and releases of the services whose keys start with prefix.

@@ -13,6 +13,15 @@ var (
 	steps = flag.Int("steps", 120, "of each run")
 )
 
+// Long runs have found bugs with these seeds.
+func TestSeedsThatFailed(t *testing.T) {
+	for _, n := range []uint64{2354} {
+		if err := sim.Run(sim.Config{Seed: n, Steps: 120, Fleet: n%2 == 0}); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestSimulation(t *testing.T) {
 	if *seed != 0 {
 		if err := sim.Run(sim.Config{Seed: *seed, Steps: *steps, Fleet: *seed%2 == 0, Trace: t.Logf}); err != nil {
