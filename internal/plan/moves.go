@@ -249,7 +249,7 @@ func (p *planner) advanceMove(m holdfast.Move) {
 	case progress.failure != "":
 		p.add(p.failMove(m, progress.failure))
 	case m.Phase == holdfast.MoveCopying && progress.copied:
-		if m.Reason = p.awaitUsers(users); m.Reason == "" {
+		if m.Reason = p.awaitUsers(&m, users); m.Reason == "" {
 			m.Phase, m.Stopped = holdfast.MoveStopping, p.now
 		}
 	case m.Phase == holdfast.MoveStopping && len(users) == 0:
@@ -325,7 +325,7 @@ func (p *planner) whyMoveFails(m *holdfast.Move) string {
 }
 
 // awaitUsers returns what a move waits for before it stops users: a job, a match, or clients. It returns "" if nothing.
-func (p *planner) awaitUsers(users []*replica) (waits string) {
+func (p *planner) awaitUsers(m *holdfast.Move, users []*replica) (waits string) {
 	for _, r := range users {
 		if state := r.game().State; state == holdfast.GameReserved || state == holdfast.GameAllocated || p.snap.Holders(r.App)[r.ID] != nil {
 			return "the matches of " + r.Service + " to end (holdfast fleet release ends one)"
@@ -335,6 +335,8 @@ func (p *planner) awaitUsers(users []*replica) (waits string) {
 			waits = "job " + r.Service + " to finish"
 		} else if w != nil && p.snap.Clients(r.ID) > 0 && w.awaitClients(r, "its volume moves") {
 			waits = "the clients of " + r.Service + " to leave (holdfast disconnect " + r.Service + " ends the wait)"
+		} else if w != nil && m.Kind != holdfast.MoveFiles && !w.drainDeadline(r).IsZero() && !p.due(m.Started.Add(lateClientDrain)) {
+			waits = "the clients of " + r.Service + " to be counted" // it may have had nothing to copy
 		}
 	}
 	return waits
