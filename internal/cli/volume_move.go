@@ -96,7 +96,7 @@ func (a *app) vacate(ctx context.Context, n api.NodeView, keep, detach bool) err
 		if a.printNotes(changes); detach && len(changes.Changes) > 0 {
 			return a.printChanges(ctx, changes, "")
 		}
-		if err := a.followMoves(ctx, func(m holdfast.Move) bool { return m.From == n.ID && m.Active() }); err != nil {
+		if err := a.followMoves(ctx, func(m holdfast.Move) bool { return m.From == n.ID && m.Active() && !detach }); err != nil {
 			return err
 		}
 		if n, err = a.api().Node(ctx, n.ID); err != nil {
@@ -163,6 +163,8 @@ func moveText(m holdfast.Move) string {
 		from, to, doing = "replicated", "local", "converting to a local volume"
 	}
 	switch {
+	case m.Phase == holdfast.MoveFailed && m.Kind == holdfast.MoveSwitchover:
+		return fmt.Sprintf("%s was not switched over to %s: %s; holdfast volume ls shows its primary", name, m.To, m.Reason)
 	case m.Phase == holdfast.MoveFailed:
 		return fmt.Sprintf("%s stays %s: %s", name, from, m.Reason)
 	case m.Kind != holdfast.MoveFiles && m.Phase == holdfast.MoveDone:
