@@ -406,6 +406,7 @@ func (w *world) operate() error {
 			return w.err
 		case db.SystemID == "" && w.servers[0].dead: // it was never created
 			return w.err
+		case len(db.Remedies) == 0 && w.now.Sub(db.Since) <= 5*time.Second: // a phase has only just begun
 		case len(db.Remedies) == 0:
 			return fmt.Errorf("no remedy: %+v", db)
 		case !w.runCommand(db.Remedies[0].Command):
