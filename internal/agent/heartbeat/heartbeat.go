@@ -277,9 +277,10 @@ func (p *Sender) follow(ctx context.Context, snap *store.Snapshot, running *sync
 		hears[id] = true
 	}
 	hears[p.Node] = false
+	own, _ := snap.Nodes.Get(p.Node)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lease.Follow(st.Epoch, st.Witnesses, st.FormerWitnesses)
+	p.lease.Follow(st.Epoch, st.Witnesses, liveness.FormerWitnesses(own, st))
 	p.followed = true
 	for id, s := range p.conns {
 		if !hears[id] {

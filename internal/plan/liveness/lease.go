@@ -3,6 +3,8 @@ package liveness
 import (
 	"slices"
 	"time"
+
+	"github.com/holdfast/holdfast"
 )
 
 // Lease is the node's side of the protocol. It tracks until when the node may run fenced replicas.
@@ -29,6 +31,15 @@ func NewLease(node string, length time.Duration) *Lease {
 		node: node, length: min(length, LongestLease),
 		sent: make(map[uint64]sentHeartbeat), until: make(map[string]time.Duration),
 	}
+}
+
+// FormerWitnesses returns the former witnesses on which a node may still rely, given its record or nil. There are none once an
+// agent has confirmed the epoch, because the leader may drop them at any moment.
+func FormerWitnesses(n *holdfast.Node, st *holdfast.NodeStatus) [][]string {
+	if n != nil && n.Epoch == st.Epoch {
+		return nil
+	}
+	return st.FormerWitnesses
 }
 
 // Follow adopts the epoch and witnesses from the node's status. It reports whether they changed, in

@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	seeds = flag.Uint64("seeds", 100, "how many runs TestNeverTwoOwners makes")
+	seeds = flag.Uint64("seeds", 110, "how many runs TestNeverTwoOwners makes")
 	seed  = flag.Uint64("seed", 0, "the only run that TestNeverTwoOwners makes, when not 0")
 )
 
@@ -29,7 +29,7 @@ func TestNeverTwoOwners(t *testing.T) {
 			s = *seed
 		}
 		if err := newCluster(s, "").run(runSteps); err != nil {
-			t.Fatalf("%v\nagain: go test ./plan/live -run TestNeverTwoOwners -seed %d", err, s)
+			t.Fatalf("%v\nagain: go test ./internal/plan/liveness -run TestNeverTwoOwners -seed %d", err, s)
 		}
 		if *seed != 0 {
 			return
@@ -39,7 +39,7 @@ func TestNeverTwoOwners(t *testing.T) {
 
 // TestFindsPlantedBugs shows that the runs above can fail.
 func TestFindsPlantedBugs(t *testing.T) {
-	for _, bug := range []string{"votes do not bind", "votes are forgotten", "lease from the answer", "one witness is enough", "no margin", "node does not fence"} {
+	for _, bug := range []string{"votes do not bind", "lease from the answer", "one witness is enough", "no margin", "node does not fence"} {
 		t.Run(bug, func(t *testing.T) {
 			for s := uint64(1); s <= 400; s++ {
 				if err := newCluster(s, bug).run(runSteps); err != nil {
@@ -49,6 +49,35 @@ func TestFindsPlantedBugs(t *testing.T) {
 			}
 			t.Error("not found within 400 seeds")
 		})
+	}
+}
+
+// Random runs hardly ever restart a witness between a verdict and the next epoch.
+func TestVotesOutliveTheirWitness(t *testing.T) {
+	for _, bug := range []string{"", "votes are forgotten"} {
+		c := newCluster(1, bug)
+		for len(c.state.members) != 3 {
+			c = newCluster(c.seed+1, bug)
+		}
+		a := c.machines[0]
+		run := func(also func()) {
+			for range 200 {
+				c.now += 25 * time.Millisecond
+				c.deliver()
+				for _, m := range c.machines[1:] {
+					c.act(m)
+				}
+				also()
+			}
+		}
+		c.calm = true
+		run(func() { a.seen = c.state; c.beat(a); c.lead() })
+		run(c.lead) // a is silent, and is declared dead
+		c.start(c.machines[1])
+		run(func() { c.beat(a) }) // without having read the store
+		if err := c.check(); (err == nil) != (bug == "") {
+			t.Errorf("with bug %q: %v", bug, err)
+		}
 	}
 }
 
@@ -329,7 +358,7 @@ func (c *cluster) witness(m *machine) {
 
 func (c *cluster) beat(m *machine) {
 	st := m.seen.standings[m.id]
-	witnesses, former := st.Witnesses, st.FormerWitnesses
+	witnesses, former := st.Witnesses, liveness.FormerWitnesses(m.seen.nodes[m.id], st)
 	if c.bug == "one witness is enough" && len(witnesses) > 2 {
 		witnesses, former = witnesses[:1], nil
 	}
@@ -339,7 +368,7 @@ func (c *cluster) beat(m *machine) {
 		return
 	}
 	m.next = c.clock(m) + liveness.HeartbeatInterval(liveness.DefaultLease)
-	b := m.lease.NextHeartbeat(c.clock(m))
+	lease, b := m.lease, m.lease.NextHeartbeat(c.clock(m)) // acknowledgements return on this agent's connection
 	for _, other := range c.machines {
 		if !c.isMember(other.id) || other == m {
 			continue
@@ -352,7 +381,6 @@ func (c *cluster) beat(m *machine) {
 			if other.down || !other.opened || !other.ear.Receive(c.clock(other), heard) {
 				return
 			}
-			lease := m.lease
 			c.send(other.id, m.id, func() {
 				if m.lease != lease { // it was restarted
 					return
@@ -381,6 +409,7 @@ func (c *cluster) fenceOff(m *machine) {
 	}
 	if settled && c.hasStore(m) && m.seen == c.state && c.state.nodes[m.id].Epoch != m.lease.Epoch() {
 		c.change(func(s *state) { s.nodes[m.id] = &holdfast.Node{ID: m.id, Epoch: m.lease.Epoch()} })
+		m.seen = c.state // it reads its own writes, and so does the next agent
 	}
 }
 
