@@ -20,8 +20,9 @@ func TestDrillOfANode(t *testing.T) {
 	on := app{rest[0], a.dir}
 	v := visit(on, "", "ada")
 	v.buys("tea")
+	// The drill outlasts the restart lease that the node took when it became a member. Until then it cannot be declared dead.
 	drill := func(node string, more ...string) []string {
-		return append([]string{"drill", "web", "--on", node, "--for", "8s", "--url", "http://127.0.0.1/healthz"}, more...)
+		return append([]string{"drill", "web", "--on", node, "--for", "22s", "--url", "http://127.0.0.1/healthz"}, more...)
 	}
 	for want, args := range map[string][]string{
 		"with its replicas of shop/web? Cannot prompt": drill(victim.Name),
