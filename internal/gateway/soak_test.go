@@ -128,6 +128,7 @@ type soaking struct {
 	stop             chan struct{}
 	answered, others atomic.Int64
 	relayed, flown   atomic.Int64 // messages echoed back
+	udpClients       int
 }
 
 // heap returns the live heap size after garbage collection.
@@ -425,9 +426,12 @@ func relayed(s *soaking) {
 	}
 }
 
-// datagrams sends UDP requests, from a new address each time. Datagrams may be lost.
+// datagrams sends UDP requests. Datagrams may be lost. Each call has its own IP address, because the kernel can reuse the last call's
+// port, which would then get that call's late replies.
 func datagrams(s *soaking) {
-	c, err := net.Dial("udp", fmt.Sprint("127.0.0.1:", s.udp))
+	s.udpClients++
+	from := &net.UDPAddr{IP: net.IPv4(127, 67, byte(s.udpClients>>8), byte(s.udpClients))}
+	c, err := net.DialUDP("udp", from, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(s.udp)})
 	if err != nil {
 		return
 	}
