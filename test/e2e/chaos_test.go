@@ -379,7 +379,10 @@ func avoidsAReadOnlyNode(a app, n *netlab.Node, id string) {
 		})
 	}
 	dir := filepath.Join(n.DataDir(), "containers")
-	n.Output("sh", "-ec", `mount --rbind "$0" "$0"; mount -o remount,bind,ro "$0"`, dir)
+	n.Output("mount", "--rbind", dir, dir)
+	a.Eventually(time.Minute, "the remount succeeds", func() error { // it fails while the agent has a file open for writing
+		return n.Command("mount", "-o", "remount,bind,ro", dir).Run()
+	})
 	awaitState("degraded")
 	since := time.Now()
 	a.run("scale", "web=9")
