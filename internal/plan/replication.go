@@ -148,6 +148,8 @@ func (g *volumeGroup) chooseHosts() {
 		switch st := g.nodeStatus(id); {
 		case !g.allows(n), rank[id] == 0 && id != g.home && (st.Drained || st.Dead() || st.IsDegraded()):
 			continue
+		case len(g.services) == 0 && rank[id] == 0 && id != g.home && id != target: // their constraints may have excluded it
+			continue
 		case st.Drained || st.Dead() && g.due(st.Since.Add(rebuildAfter)):
 			rank[id] = 1
 		case id == g.home || id == target:

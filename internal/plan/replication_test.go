@@ -194,3 +194,14 @@ func TestRemovedVolumeStaysAbsentForAnImport(t *testing.T) {
 		t.Error("the volume was created again")
 	}
 }
+
+func TestVolumeWithoutServicesGetsNoNewCopies(t *testing.T) {
+	w := newVolumeWorld(t, "a trusted=yes", "b trusted=yes", "c")
+	w.run("service app constraint=node.labels.trusted==yes")
+	w.deployCopies(3)
+	w.expect("a", "ab")
+	w.run("down")
+	if w.snap().ReplicatedVolume("shop_data").Member("c") != nil {
+		t.Error("the node that a constraint had excluded has a copy")
+	}
+}
