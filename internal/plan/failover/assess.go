@@ -97,7 +97,7 @@ func (s *stepper) remedies() (all []holdfast.DatabaseRemedy) {
 			restart(m)
 		}
 	}
-	candidates := slices.DeleteFunc(slices.Clone(s.in.Members), func(m Member) bool { return m.Replica == "" || !CanForce(m.Status.State) })
+	candidates := slices.DeleteFunc(slices.Clone(s.in.Members), func(m Member) bool { return m.Replica == "" || m.Partial || !CanForce(m.Status.State) })
 	if len(candidates) == 0 {
 		add("if no member with a copy returns", "%s", restore)
 		return all

@@ -41,6 +41,8 @@ type Member struct {
 	Outdated    bool     // Replica is to be replaced by an update
 	Unreachable []string // the other members' nodes that Node cannot reach
 	Status      holdfast.MemberStatus
+	// Partial means that its data is being overwritten in place with the primary's, while its position is still the old one.
+	Partial bool
 }
 
 // Input is the observed state of a database.
@@ -88,7 +90,11 @@ func Step(db holdfast.Database, in Input) Result {
 		s.db.Forced = ""
 		s.change(holdfast.DatabaseUnavailable, "the chosen member is not running", "cancel the forced promotion of %s", s.subject())
 	}
-	for _, m := range in.Members {
+	s.in.Members = slices.Clone(in.Members)
+	for i, m := range in.Members {
+		if at := m.Status.Position; m.Partial && at.Timeline < db.Timeline && at.Compare(db.Floor) > 0 { // it mixes two histories
+			s.in.Members[i].Status.Position = holdfast.DatabasePosition{}
+		}
 		if m.Status.Epoch > s.db.Epoch && m.Status.Epoch < epochLimit { // it would ignore all orders
 			s.db.Epoch = m.Status.Epoch + 1
 			s.change("", "node "+m.Name+" has seen a later one", "advance the epoch of %s", s.subject())

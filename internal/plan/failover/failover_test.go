@@ -193,3 +193,20 @@ func TestStoppingDuringASwitchoverIsNoFailover(t *testing.T) {
 		}
 	}
 }
+
+// A forced promotion leaves b's later commits behind. While those are being undone, b has a mix of two histories.
+func TestPartialMemberOfAnAbandonedHistoryIsNotPromoted(t *testing.T) {
+	for _, c := range []struct {
+		offset  uint64
+		partial bool
+		want    string
+	}{{9, false, "b"}, {5, true, "b"}, {9, true, "a"}} {
+		db, in := healthy()
+		db.Phase, db.Open, db.Timeline, db.Floor, db.Voters = holdfast.DatabaseSealing, false, 2, holdfast.DatabasePosition{Timeline: 1, Offset: 5}, []string{"b"}
+		in.Now, in.Members = start.Add(time.Minute), []failover.Member{{Node: "b", Name: "b", Replica: "b", Partial: c.partial, Status: sealedAt(db, 1, c.offset)}}
+		got := failover.Step(db, in).Database
+		if got.Primary != c.want || slices.ContainsFunc(got.Remedies, func(r holdfast.DatabaseRemedy) bool { return strings.HasSuffix(r.Command, "--node b") }) {
+			t.Errorf("%+v: the primary is %s, and the remedies are %v", c, got.Primary, got.Remedies)
+		}
+	}
+}
