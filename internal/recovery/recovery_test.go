@@ -88,6 +88,17 @@ func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
 	}
 }
 
+func TestRecoveryNamesTheWayOutForAReplicatedVolume(t *testing.T) {
+	for nodes, advice := range map[string]string{"ab": "volume recover files --on a", "bc": "volume rm files", "aw": "its later writes are missing"} {
+		rv := &holdfast.ReplicatedVolume{Database: holdfast.Database{Volume: "files", Members: []holdfast.DatabaseMember{{Node: nodes[:1]}, {Node: nodes[1:]}}}}
+		snap := store.NewSnapshot(1, append(fourNodes(), rv, &holdfast.VolumeBinding{Volume: "files", Node: nodes[1:], Replicated: true})...)
+		notes := strings.Join((&Manifest{Kind: recoveryKind}).consequences(snap, "a"), "\n")
+		if !strings.Contains(notes, advice) || strings.Contains(notes, "Volume files is on") {
+			t.Errorf("with copies on %s, the notes are:\n%s", nodes, notes)
+		}
+	}
+}
+
 func TestRestoringACopyTwiceRepeatsNoEpoch(t *testing.T) {
 	m, before := Manifest{Kind: backupKind}, store.NewSnapshot(1, append(fourNodes(), &holdfast.Database{App: "shop", Volume: "data", Epoch: 7})...)
 	epochs := func(at time.Time) []uint64 {

@@ -52,7 +52,11 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 		lines = append(lines, fmt.Sprintf("Node %s is removed. It must be switched off: its replicas start elsewhere. It needs a new join token to return.", snap.NodeName(id)))
 	}
 	for name, home := range snap.VolumeBindings.All("") {
-		switch {
+		switch rv := snap.ReplicatedVolume(name); {
+		case home.Replicated && rv != nil:
+			if len(removed) > 0 {
+				lines = append(lines, volumeConsequence(snap, rv, removed))
+			}
 		case !slices.Contains(removed, home.Node) || home.PerNode:
 		case home.Lineage != "":
 			lines = append(lines, fmt.Sprintf("An anonymous volume of replica %s is on %s. Its service waits until that node joins again, or for `holdfast up -V`.", home.Lineage, snap.NodeName(home.Node)))
@@ -89,6 +93,18 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 		}
 	}
 	return lines
+}
+
+// volumeConsequence says how a replicated volume continues without the removed nodes.
+func volumeConsequence(snap *store.Snapshot, rv *holdfast.ReplicatedVolume, removed []string) string {
+	left := slices.DeleteFunc(slices.Clone(rv.Members), func(m holdfast.DatabaseMember) bool { return slices.Contains(removed, m.Node) })
+	switch len(left) {
+	case len(rv.Members):
+		return fmt.Sprintf("Volume %s continues on the nodes that had its copies then. If it has moved to a removed node since, its later writes are missing.", rv.Volume)
+	case 0:
+		return fmt.Sprintf("Volume %[1]s waits until its nodes join again. To replace it, stop its services, run `holdfast volume rm %[1]s`, and import a backup.", rv.Volume)
+	}
+	return fmt.Sprintf("Volume %[1]s waits until all its nodes join again, or for `holdfast volume recover %[1]s --on %[2]s`.", rv.Volume, snap.NodeName(left[0].Node))
 }
 
 // rewrite changes the state so that the node with this identity and name is the only member.
