@@ -124,14 +124,18 @@ func (g *volumeGroup) findHome() (home string) {
 	return place.Choose(nodes, place.Want{Spec: &g.services[0].Spec}).Node
 }
 
-// chooseHosts keeps the copies where they are, and puts new ones in other zones and on the nodes that have the fewest. A copy on a
-// drained or long-dead node stays only if no other node can take its place.
+// chooseHosts keeps the copies where they are, and puts new ones in other zones and on the nodes that have the fewest. A copy that
+// has long been failing, or is on a drained or long-dead node, stays only if no other node can take its place.
 func (g *volumeGroup) chooseHosts() {
 	count, target, rank, copies, zones := 0, "", map[string]int{}, map[string]int{}, map[string]int{}
+	failed := map[string]bool{}
 	for _, rv := range g.snap.ReplicatedVolumes.All("") {
 		for _, m := range rv.Members {
 			if copies[m.Node]++; !rv.Removed && slices.Contains(g.volumes, rv.Volume) {
 				count, rank[m.Node] = max(count, rv.Replication.Replicas), -1
+				if since, failing := rv.Failing[m.Node]; failing && g.due(since.Add(rebuildAfter)) {
+					failed[m.Node] = true
+				}
 			}
 		}
 	}
@@ -150,7 +154,7 @@ func (g *volumeGroup) chooseHosts() {
 			continue
 		case len(g.services) == 0 && rank[id] == 0 && id != g.home && id != target: // their constraints may have excluded it
 			continue
-		case st.Drained || st.Dead() && g.due(st.Since.Add(rebuildAfter)):
+		case st.Drained || failed[id] || st.Dead() && g.due(st.Since.Add(rebuildAfter)):
 			rank[id] = 1
 		case id == g.home || id == target:
 			rank[id] = -2
@@ -225,6 +229,7 @@ func (g *volumeGroup) advance(rv holdfast.ReplicatedVolume, want *holdfast.Repli
 		g.add(volumeAction(rv, "", "change the replication of volume "+rv.Volume, "it was deployed"))
 	}
 	g.changeMembers(&rv)
+	g.trackFailures(&rv)
 	if m := g.snap.MoveOf(rv.Volume); m != nil && m.Kind == holdfast.MoveSwitchover && rv.Open && rv.Primary == m.From &&
 		slices.Contains(rv.Sync, m.To) && g.moveDone(&rv, m) == holdfast.MoveFinishing {
 		rv.Successor = m.To
@@ -286,6 +291,22 @@ func (g *volumeGroup) changeMembers(rv *holdfast.ReplicatedVolume) {
 	}
 }
 
+// trackFailures updates rv.Failing.
+func (g *volumeGroup) trackFailures(rv *holdfast.ReplicatedVolume) {
+	failing := map[string]time.Time{}
+	for _, m := range rv.Members {
+		c, since := g.snap.CopyOn(rv, m.Node), rv.Failing[m.Node]
+		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive || c.Risk != ""
+		if m.Node != rv.Primary && (fails || !since.IsZero() && c.State != holdfast.MemberStandby) {
+			failing[m.Node] = cmp.Or(since, g.now)
+		}
+	}
+	if !maps.Equal(failing, rv.Failing) {
+		rv.Failing = failing
+		g.add(volumeAction(*rv, "", "track the failing copies of volume "+rv.Volume, "one has failed or recovered"))
+	}
+}
+
 // observeCopy never gives package failover a reason of its own for a switchover, because a Move must stop the services first.
 func (g *volumeGroup) observeCopy(rv *holdfast.ReplicatedVolume, node string) failover.Member {
 	st := g.nodeStatus(node)
@@ -301,7 +322,7 @@ func (g *volumeGroup) observeCopy(rv *holdfast.ReplicatedVolume, node string) fa
 			m.Unreachable = append(m.Unreachable, other.Node)
 		}
 	}
-	m.Replica, m.Status = report.Incarnation, report.MemberStatus
+	m.Replica, m.Status, m.Partial = report.Incarnation, report.MemberStatus, report.Partial
 	if lag, connected := g.snap.CopyOn(rv, rv.Primary).Lag[node]; node == rv.Primary {
 		m.Status.Risk = ""
 	} else if m.Status.State == holdfast.MemberStandby && (!connected || lag > 0) { // a stuck standby does not know
@@ -310,11 +331,30 @@ func (g *volumeGroup) observeCopy(rv *holdfast.ReplicatedVolume, node string) fa
 	return m
 }
 
-// fits reports whether node has room for each of the services.
+// fits reports whether node has room for all the services together, in place of their replicas there.
 func (g *volumeGroup) fits(node string) bool {
-	return !slices.ContainsFunc(g.services, func(rel *holdfast.Release) bool {
-		return place.Choose(g.clusterView().all, place.Want{Spec: &rel.Spec, Pin: node}).Node == ""
-	})
+	var wanted, present []*holdfast.Spec
+	for _, rel := range g.services {
+		if svc, _ := g.snap.Services.Get(store.ServiceKey(rel.App, rel.Service)); rel.Spec.Mode != holdfast.Job {
+			wanted = append(wanted, slices.Repeat([]*holdfast.Spec{&rel.Spec}, max(1, svc.DesiredReplicas(&rel.Spec)))...)
+		}
+	}
+	for _, r := range g.replicasOn(node) {
+		if rel := g.releaseOf(r.App, r.Service, r.Release); rel != nil {
+			present = append(present, &rel.Spec)
+		}
+	}
+	return slices.ContainsFunc(g.clusterView().all, func(n place.Node) bool { return n.ID == node && n.FitsAll(wanted, present) })
+}
+
+// replicasOn returns the services' replicas on node that have not ended.
+func (g *volumeGroup) replicasOn(node string) (all []*replica) {
+	for _, r := range g.all {
+		if r.App == g.app && r.Node == node && !r.ended() && slices.ContainsFunc(g.services, func(rel *holdfast.Release) bool { return rel.Service == r.Service }) {
+			all = append(all, r)
+		}
+	}
+	return all
 }
 
 // killFormerUsers replaces the replicas whose file system a failover has taken away, whatever their restart policy.

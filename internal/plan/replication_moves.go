@@ -59,6 +59,12 @@ func (g *volumeGroup) suitable(node string) bool {
 	})
 }
 
+// crowdedOut reports whether the node that a failover has just chosen lacks room for the services. The election could not avoid it,
+// because its copy was ahead.
+func (g *volumeGroup) crowdedOut(rv *holdfast.ReplicatedVolume) bool {
+	return !rv.FailedOver.IsZero() && g.now.Before(rv.Since.Add(stuckAfter)) && !g.fits(rv.Primary)
+}
+
 // neededMove returns the move that rv needs, and why; "" if it needs none.
 func (g *volumeGroup) neededMove(rv *holdfast.ReplicatedVolume) (kind holdfast.MoveKind, to, why string) {
 	switch inUse, wanted := g.snap.IsReplicated(rv.Volume), g.wanted[rv.Volume] != nil; {
@@ -69,7 +75,7 @@ func (g *volumeGroup) neededMove(rv *holdfast.ReplicatedVolume) (kind holdfast.M
 		return holdfast.MoveSwitchover, g.home, "its services also use a volume there"
 	case !wanted:
 		return holdfast.MoveToLocal, rv.Primary, "it no longer has x-holdfast.replicas"
-	case !g.suitable(rv.Primary):
+	case !g.suitable(rv.Primary) || g.crowdedOut(rv):
 		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.suitable(node) && g.fits(node) }); i >= 0 {
 			return holdfast.MoveSwitchover, rv.Sync[i], "its node is drained, or cannot run its services"
 		}

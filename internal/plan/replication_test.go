@@ -205,3 +205,47 @@ func TestVolumeWithoutServicesGetsNoNewCopies(t *testing.T) {
 		t.Error("the node that a constraint had excluded has a copy")
 	}
 }
+
+func TestFailoverChoosesANodeWithRoomForAllServices(t *testing.T) {
+	for name, ahead := range map[string]string{"in the election": "", "by a switchover": "b"} {
+		t.Run(name, func(t *testing.T) {
+			w := newVolumeWorld(t, "a", "b", "c")
+			small := node("b")
+			small.CPUs = 3
+			w.put(small)
+			w.run("service app cpus=1 replicas=4")
+			w.deployCopies(3)
+			w.tamper = func(c *holdfast.VolumeCopy) {
+				if c.Node == ahead && c.Position.Timeline == 1 {
+					c.Position.Offset++
+				}
+			}
+			w.run("hear a dead")
+			for range 3 {
+				w.run("converge")
+			}
+			w.expect("c", "abc")
+		})
+	}
+}
+
+func TestFailingCopyOnALiveNodeIsRebuilt(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c", "d")
+	w.deployCopies(3)
+	healthy := w.tamper
+	becomes := func(state holdfast.MemberState, commands ...string) {
+		w.tamper = func(c *holdfast.VolumeCopy) {
+			if c.Node == "c" {
+				c.State = state
+			}
+		}
+		w.run(commands...)
+	}
+	becomes(holdfast.MemberFailed, "after 0s", "after 9m")
+	w.tamper = healthy
+	w.run("after 0s", "after 1h")
+	becomes(holdfast.MemberFailed, "after 0s", "after 9m")
+	w.expect("a", "abc")
+	becomes(holdfast.MemberCatchingUp, "after 0s", "after 1m") // a full disk fails each resynchronization anew
+	w.expect("a", "abd")
+}

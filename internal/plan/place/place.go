@@ -7,6 +7,7 @@ package place
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -219,6 +220,21 @@ func fits(n *Node, want *Want) bool {
 		if f.refuses(n, want) && !f.isHint(n, want) {
 			return false
 		}
+	}
+	return true
+}
+
+// FitsAll reports whether n can take a replica of each of wanted, in place of one of each of present.
+func (n Node) FitsAll(wanted, present []*holdfast.Spec) bool {
+	n.Ports = maps.Clone(n.Ports)
+	for _, spec := range present {
+		n.reserve(spec, -1)
+	}
+	for _, spec := range wanted {
+		if !fits(&n, &Want{Spec: spec}) {
+			return false
+		}
+		n.reserve(spec, 1)
 	}
 	return true
 }
