@@ -214,12 +214,20 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	})
 	l.during("power cut of all nodes", home, l.cutAllPower)
 	l.checkCopies()
-	l.during("move", l.home(), func() { l.run("volume", "move", "shop_data") })
+	home = l.home()
+	l.run("volume", "snapshot", "shop_data") // an older one, which must not stand in for the newest
+	l.during("move", home, func() { l.run("volume", "move", "shop_data") })
 
 	l.run("volume", "snapshot", "shop_data")
-	home = l.home()
+	l.run("volume", "move", "shop_data", "--to", home.Name)
+	l.waitReady("notes", 1)
 	home.Output("rm", volumePath(home, "data", "notes"))
 	l.run("stop")
+	_, advice, found := strings.Cut(l.Try(l.dir, "volume", "restore", "shop_data").Err, "first run holdfast ")
+	if !found {
+		t.Fatal("a restore has ignored the newest snapshot, which is on another node")
+	}
+	l.run(strings.Fields(advice)...)
 	l.run("volume", "restore", "shop_data")
 	l.run("start")
 	l.during("restore", home, func() {})

@@ -234,10 +234,36 @@ func (v allVolumes) Snapshot(ctx context.Context, name, why string) (api.VolumeS
 // Restore implements server.Volumes.
 func (v allVolumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
 	c, err := v.owner(name)
+	if snap := v.state.Snapshot(); err == nil && snap.IsReplicated(name) {
+		var all []api.VolumeSnapshot
+		if all, err = v.Snapshots(ctx, name); err == nil {
+			id, err = restorable(snap, all, name, id)
+		}
+	}
 	if err != nil || c == nil {
 		return forward.Locally(err, func() (api.VolumeSnapshot, error) { return v.Local.Restore(ctx, name, id) })
 	}
 	return c.Restore(ctx, name, id)
+}
+
+// restorable returns the ID that a snapshot of a replicated volume, by default the newest, has on the primary's node. Snapshots stay
+// behind in a failover. all lists those of all nodes, oldest first.
+func restorable(snap *store.Snapshot, all []api.VolumeSnapshot, name, id string) (string, error) {
+	wanted := len(all) - 1
+	if id != "" {
+		wanted = slices.IndexFunc(all, func(s api.VolumeSnapshot) bool { return s.ID == id })
+	}
+	if wanted < 0 {
+		return "", holdfast.Errorf(holdfast.ErrNotFound, "no live node has such a snapshot of volume %[1]s: see holdfast volume snapshots %[1]s", name)
+	}
+	primary, _ := snap.VolumeBindings.Get(name)
+	for _, s := range all {
+		if s.Node == primary.Node && s.Created.Equal(all[wanted].Created) { // itself, or a copy of it
+			return s.ID, nil
+		}
+	}
+	return "", holdfast.Errorf(holdfast.ErrConflict, "snapshot %[1]s is on node %[2]s, but volume %[3]s is on %[4]s: first run holdfast volume move %[3]s --to %[2]s",
+		all[wanted].ID, snap.NodeName(all[wanted].Node), name, snap.NodeName(primary.Node))
 }
 
 // RemoveSnapshot implements server.Volumes: on the volume's node, or else on the first that has it.
