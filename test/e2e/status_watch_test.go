@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -33,10 +34,11 @@ func watchStatus(t *testing.T, s *netlab.Segment) *statusWatch {
 	t.Cleanup(watching.Wait)
 	watching.Go(func() {
 		for last := time.Now(); pause.For(t.Context(), 500*time.Millisecond) == nil; last = time.Now() {
-			if !w.isGreen(t.Context()) {
+			nodes := w.greenNodes(t.Context())
+			if nodes == nil {
 				continue
 			}
-			for _, client := range w.addGreen(time.Since(last)) {
+			for _, client := range w.addGreen(time.Since(last), nodes) {
 				t.Errorf("%s: not served for %v, while the status showed no problem", client, greenOutage)
 			}
 		}
@@ -60,11 +62,15 @@ func (w *statusWatch) forgetClients() {
 	clear(w.count)
 }
 
-// addGreen counts d against all clients, and returns those that have just exceeded greenOutage.
-func (w *statusWatch) addGreen(d time.Duration) (unserved []string) {
+// addGreen counts d against the clients, and returns those that have just exceeded greenOutage. The status says nothing about a node
+// that an operator has removed, so a client whose name ends in " through NODE" counts only while nodes has that name.
+func (w *statusWatch) addGreen(d time.Duration, nodes []string) (unserved []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for client, was := range w.green {
+		if _, node, ok := strings.Cut(client, " through "); ok && !slices.Contains(nodes, node) {
+			continue
+		}
 		if w.green[client] += d; was <= greenOutage && was+d > greenOutage {
 			unserved = append(unserved, client)
 		}
@@ -77,7 +83,7 @@ func (w *statusWatch) awaitAll() {
 	w.segment.T.Helper()
 	before := map[string]int{}
 	w.segment.Nodes[0].Eventually(3*time.Minute, "all clients are served again", func() (err error) {
-		if !w.isGreen(w.segment.T.Context()) {
+		if w.greenNodes(w.segment.T.Context()) == nil {
 			return w.segment.Nodes[0].Explain("alerts")
 		}
 		w.mu.Lock()
@@ -94,21 +100,33 @@ func (w *statusWatch) awaitAll() {
 	})
 }
 
-// isGreen reports whether any node has quorum, no alerts, and only working nodes.
-func (w *statusWatch) isGreen(ctx context.Context) bool {
-	return slices.ContainsFunc(w.segment.Nodes, func(n *netlab.Node) bool {
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		client := api.Dial(n.Socket())
-		defer client.Close()
-		v, err := client.Cluster(ctx)
-		if err != nil || v.Stale != nil || slices.ContainsFunc(v.Nodes, func(n api.NodeView) bool { return !works(n.Status) }) {
-			return false
+// greenNodes returns the names of the cluster's nodes if any node has quorum, no alerts, and only working nodes. Otherwise it returns nil.
+func (w *statusWatch) greenNodes(ctx context.Context) (names []string) {
+	for _, n := range w.segment.Nodes {
+		if names = greenAt(ctx, n); names != nil {
+			break
 		}
-		alerts, err := client.Alerts(ctx)
-		// An alert about an earlier failover does not explain the present outage.
-		return err == nil && !slices.ContainsFunc(alerts, func(a holdfast.Alert) bool { return a.Name != "DatabaseFailover" })
-	})
+	}
+	return names
+}
+
+func greenAt(ctx context.Context, n *netlab.Node) (names []string) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	client := api.Dial(n.Socket())
+	defer client.Close()
+	v, err := client.Cluster(ctx)
+	if err != nil || v.Stale != nil || slices.ContainsFunc(v.Nodes, func(n api.NodeView) bool { return !works(n.Status) }) {
+		return nil
+	}
+	// An alert about an earlier failover does not explain the present outage.
+	if alerts, err := client.Alerts(ctx); err != nil || slices.ContainsFunc(alerts, func(a holdfast.Alert) bool { return a.Name != "DatabaseFailover" }) {
+		return nil
+	}
+	for _, node := range v.Nodes {
+		names = append(names, node.Name)
+	}
+	return names
 }
 
 func works(st holdfast.NodeStatus) bool {
@@ -118,12 +136,14 @@ func works(st holdfast.NodeStatus) bool {
 func TestStatusWatchFindsGreenOutages(t *testing.T) {
 	w := &statusWatch{green: map[string]time.Duration{}, count: map[string]int{}}
 	w.served("stuck")
+	w.served("stuck through n1")
+	w.served("gone through n2")
 	var found []string
 	for range 2 * greenOutage / time.Second {
 		w.served("fine")
-		found = append(found, w.addGreen(time.Second)...)
+		found = append(found, w.addGreen(time.Second, []string{"n1"})...)
 	}
-	if !slices.Equal(found, []string{"stuck"}) {
+	if slices.Sort(found); !slices.Equal(found, []string{"stuck", "stuck through n1"}) {
 		t.Errorf("it reports %v", found)
 	}
 }
