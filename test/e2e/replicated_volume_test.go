@@ -22,6 +22,7 @@ var volumeFaults = flag.Int("volumefaults", 0, "number of faults in TestVolumeSu
 type volumeLab struct {
 	app
 	segment *netlab.Segment
+	server  string // the service
 	writers []*noteWriter
 }
 
@@ -31,20 +32,36 @@ func twoVolumeApp(t *testing.T, settings string) string {
 	return strings.Replace(notesApp(t, settings), `"data:/data"`, `"data:/data", "extra:/extra"`, 1) + "  extra: {" + settings + "}\n"
 }
 
-func newVolumeLab(t *testing.T, settings string) *volumeLab {
+func volumeCluster(t *testing.T, disk string) *netlab.Segment {
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {
-		n.LimitDisk("1g")
+		n.LimitDisk(disk)
 		ownProgram(t, n)
 	}
 	startAll(t, s)
-	return &volumeLab{app: deploy(t, s.Nodes[0], twoVolumeApp(t, settings)), segment: s}
+	return s
 }
 
-func (l *volumeLab) home() *netlab.Node { return l.hostOf("notes", l.segment.Nodes) }
+func newVolumeLab(t *testing.T, settings string) *volumeLab {
+	s := volumeCluster(t, "1g")
+	return &volumeLab{app: deploy(t, s.Nodes[0], twoVolumeApp(t, settings)), segment: s, server: "notes"}
+}
+
+func (l *volumeLab) home() *netlab.Node { return l.hostOf(l.server, l.segment.Nodes) }
+
+// after returns the next node, in a circle.
+func (l *volumeLab) after(n *netlab.Node) *netlab.Node {
+	return l.segment.Nodes[(slices.Index(l.segment.Nodes, n)+1)%3]
+}
 
 func volumePath(n *netlab.Node, volume, file string) string {
 	return filepath.Join(n.DataDir(), "volumes", "shop_"+volume, "_data", file)
+}
+
+// ext4Attribute returns the path of a sysfs file of a volume that n has mounted.
+func ext4Attribute(n *netlab.Node, volume, name string) string {
+	device := strings.TrimSpace(n.Output("findmnt", "-no", "SOURCE", "-T", volumePath(n, volume, ".")))
+	return filepath.Join("/sys/fs/ext4", filepath.Base(device), name)
 }
 
 func imagesOn(n *netlab.Node) []string {
@@ -56,7 +73,7 @@ func imagesOn(n *netlab.Node) []string {
 func (l *volumeLab) awaitSafe(want bool) {
 	l.T.Helper()
 	l.Eventually(2*time.Minute, fmt.Sprint("the loss of a node is safe: ", want), func() error {
-		out := l.Try(l.dir, "safety", "notes").Out
+		out := l.Try(l.dir, "safety", l.server).Out
 		for line := range strings.Lines(out) {
 			if strings.Contains(line, "a node is down") && strings.Contains(line, " yes ") == want {
 				return nil
@@ -70,7 +87,7 @@ func (l *volumeLab) awaitSafe(want bool) {
 // during writes notes through another node than spared while change runs, and checks that no note has ever been lost.
 func (l *volumeLab) during(what string, spared *netlab.Node, change func()) {
 	l.T.Helper()
-	l.Node = l.segment.Nodes[(slices.Index(l.segment.Nodes, spared)+1)%3]
+	l.Node = l.after(spared)
 	notes, stop := writeNotes(l.Node)
 	notes.progress(l.app)
 	change()
@@ -184,7 +201,7 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	l := newVolumeLab(t, threeCopies)
 	l.awaitSafe(true)
 	home, replica := l.home(), l.waitReady("notes", 1)[0].ID
-	process, standby := home.Process("storage"), l.segment.Nodes[(slices.Index(l.segment.Nodes, home)+2)%3]
+	process, standby := home.Process("storage"), l.after(l.after(home))
 	l.during("agent crash", home, func() { home.KillAgent(); home.StartAgain() })
 	l.during("upgrade", home, func() { l.run("cluster", "upgrade", "--binary", next) })
 	l.awaitSafe(true)
@@ -195,9 +212,12 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	netlab.PowerOn(standby)
 	l.awaitSafe(true)
 
+	home.Output("sh", "-c", "echo unflushed >$0", volumePath(home, "extra", "file"))
+	l.Eventually(20*time.Second, "a new file is written out before the kernel's 30 s", func() error {
+		return home.Command("grep", "-qx", "0", ext4Attribute(home, "extra", "delayed_allocation_blocks")).Run()
+	})
 	l.during("file system error", home, func() {
-		device := strings.TrimSpace(home.Output("findmnt", "-no", "SOURCE", "-T", volumePath(home, "data", "notes")))
-		if err := os.WriteFile(filepath.Join("/sys/fs/ext4", filepath.Base(device), "trigger_fs_error"), []byte("test"), 0); err != nil {
+		if err := os.WriteFile(ext4Attribute(home, "data", "trigger_fs_error"), []byte("test"), 0); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -23,6 +24,7 @@ import (
 type fileSystem struct {
 	point, device string
 	size          int64 // the largest that it is known to have, in bytes
+	writingOut    atomic.Bool
 }
 
 // A new device reads as zeros, so nothing has to initialize the inode tables or the journal. The features are listed because every
@@ -155,9 +157,23 @@ func (fs *fileSystem) dead() bool {
 
 // failed reports whether ext4 has met an error since its last check. It then refuses writes, which not all kernels show in the
 // mount's flags.
-func (fs *fileSystem) failed() bool {
-	count, err := os.ReadFile(filepath.Join("/sys/fs/ext4", filepath.Base(fs.device), "errors_count"))
+func (fs *fileSystem) failed() bool { return fs.counts("errors_count") }
+
+// counts reports whether a counter of ext4 is above zero.
+func (fs *fileSystem) counts(name string) bool {
+	count, err := os.ReadFile(filepath.Join("/sys/fs/ext4", filepath.Base(fs.device), name))
 	return err == nil && string(count) != "0\n"
+}
+
+// writeOut starts to sync the file system if it has new data. Many apps never sync an upload, and the kernel would keep it only in
+// memory for 30 s.
+func (fs *fileSystem) writeOut() {
+	if fs.counts("delayed_allocation_blocks") && fs.writingOut.CompareAndSwap(false, true) {
+		go func() {
+			defer fs.writingOut.Store(false)
+			_ = syncFS(fs.point) // the app's own syncs report the same error
+		}()
+	}
 }
 
 func (fs *fileSystem) usage() (used, size int64, err error) {

@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// checkEvery is how often a mounted file system is checked for errors and free space.
+// checkEvery is how often a mounted file system is checked for errors, free space and new data.
 const checkEvery = 5 * time.Second
 
 // situation is what a mounter acts on.
@@ -161,6 +161,9 @@ func (w *mounter) step(ctx context.Context, s *situation) (err error) {
 	}
 	if s.move != nil && s.move.Kind != holdfast.MoveSwitchover {
 		return w.convert(ctx, s.move)
+	}
+	if s.leads {
+		w.fs.writeOut()
 	}
 	return w.fs.grow(ctx, s.rv.Replication.Size)
 }
