@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults volume-faults agent-outage setup-db db-failover db-admin db-restore db-faults db-gap db-pgbench db-apps db-mutants fsync-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults volume-faults volume-apps agent-outage setup-db db-failover db-admin db-restore db-faults db-gap db-pgbench db-apps db-mutants fsync-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-volume bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -114,6 +114,12 @@ faults: setup-test build ## 100 faults on three nodes that keep 10,000 sessions;
 volume-faults: setup-test build ## 100 faults on three nodes with two replicated volumes; SEED=n repeats a run
 	$(GO) test ./test/e2e -run TestVolumeSurvivesFaults -v -timeout 3h -volumefaults $(FAULTS) -faultseed $(SEED) -only '$(ONLY)'
 
+CONDA_gitea := gitea=1.25
+CONDA_mongodb := mongodb=8
+volume-apps: setup-test build /opt/holdfast-gitea /opt/holdfast-mongodb ## cut the power under Gitea, MongoDB, Redis and WordPress on replicated volumes; RUN=REGEXP selects some
+	@./scripts/install python3-pymongo
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -run 'TestVolumeApps/$(RUN)' -volumeapps
+
 agent-outage: setup-test build ## kill the agents of the session leader, a worker and a follower for 60 s each; no request may fail
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -run TestSessionsNeedNoAgent -v -count 1 -agentoutage 60s
 
@@ -199,7 +205,7 @@ chaos: setup-test build ## hit three nodes with 100 random faults, one after the
 overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
 
-test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot and purge; MACHINES=trixie for one
+test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot, purge and fail over; MACHINES=trixie for one
 	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES) -deb $$(ls $(CURDIR)/dist/*_amd64.deb)
 
 bench: setup-test build ## compare with Docker, nginx and Redis, and update docs/design/benchmarks.md; takes about ten minutes
@@ -208,6 +214,10 @@ bench: setup-test build ## compare with Docker, nginx and Redis, and update docs
 bench-density: build ## run 1,000 containers on one node, and compare with Podman
 	@./scripts/install $(DEMO_PACKAGES) busybox-static podman runc iptables
 	HOLDFAST_BIN=$(CURDIR)/$(BIN) $(GO) run ./test/bench/density
+
+bench-volume: setup-test build ## compare a replicated volume with local disks, QEMU's quorum driver and GlusterFS; needs 35 GiB
+	@./scripts/install python3 qemu-system-common glusterfs-server glusterfs-client
+	HOLDFAST_BIN=$(CURDIR)/$(BIN) $(GO) run ./test/bench/volume
 
 bench-console: setup-test ## measure the console in Chromium with 50 nodes and 5,000 replicas
 	$(GO) test ./internal/console -v -count 1 -run TestLargeCluster -measure

@@ -23,19 +23,24 @@ type webUser struct {
 	jar     http.CookieJar
 }
 
-// request sends form, or a GET if that is nil, and returns the status and body without following redirects. The status is 0
-// if there was no response.
+// request sends form, or a GET if that is nil.
 func (u webUser) request(path string, form url.Values) (status int, body string) {
+	request, err := http.NewRequest(http.MethodGet, "http://127.0.0.1"+path, strings.NewReader(form.Encode()))
+	if err != nil {
+		return 0, err.Error()
+	}
+	if form != nil {
+		request.Method, request.Header = http.MethodPost, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
+	}
+	return u.send(request)
+}
+
+// send returns the status and body of the response, without following redirects. The status is 0 if there was none.
+func (u webUser) send(request *http.Request) (status int, body string) {
 	client := u.gateway.Client()
 	defer client.CloseIdleConnections()
 	client.Jar, client.CheckRedirect = u.jar, func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	var resp *http.Response
-	var err error
-	if form == nil {
-		resp, err = client.Get("http://127.0.0.1" + path)
-	} else {
-		resp, err = client.PostForm("http://127.0.0.1"+path, form)
-	}
+	resp, err := client.Do(request)
 	if err != nil {
 		return 0, err.Error()
 	}
