@@ -10,6 +10,7 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync"
@@ -40,7 +41,9 @@ func (m *Monitor) Run(ctx context.Context, read func(context.Context) error) err
 	m.record(nil)
 	for wait := probeEvery; pause.For(ctx, wait) == nil; {
 		reading, cancel := context.WithTimeout(ctx, staleAfter)
-		err := read(reading)
+		stop := context.AfterFunc(reading, func() { m.record(ErrNoQuorum) }) // read may ignore its deadline while the node's disk hangs
+		err := cmp.Or(read(reading), reading.Err())
+		stop()
 		cancel()
 		m.record(err)
 		if wait = probeEvery; err != nil {

@@ -35,7 +35,9 @@ func check(t testing.TB, err error) {
 func TestMonitor(t *testing.T) {
 	for name, fail := range map[string]func(context.Context) error{
 		"reads hang": func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
-		"reads fail": func(context.Context) error { return ErrNoQuorum },
+		// etcd ignores the deadline while it waits for its own disk.
+		"reads hang past their deadline": func(context.Context) error { time.Sleep(time.Minute); return nil },
+		"reads fail":                     func(context.Context) error { return ErrNoQuorum },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var m Monitor
