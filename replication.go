@@ -27,7 +27,7 @@ type ReplicatedVolume struct {
 	// VolumeCopy.Incarnation. Service is "".
 	Database
 	Replication Replication `json:"replication"` // as last deployed; Size never decreases
-	// Failing has, by node, since when a standby has failed or been at risk without becoming current and healthy again.
+	// Failing has, by node, since when a standby has failed without becoming current again.
 	Failing map[string]time.Time `json:"failing,omitempty"`
 	// Removed tells the nodes to delete their copies. The record is deleted when they have.
 	Removed bool `json:"removed,omitempty"`

@@ -128,14 +128,10 @@ func (g *volumeGroup) findHome() (home string) {
 // has long been failing, or is on a drained or long-dead node, stays only if no other node can take its place.
 func (g *volumeGroup) chooseHosts() {
 	count, target, rank, copies, zones := 0, "", map[string]int{}, map[string]int{}, map[string]int{}
-	failed := map[string]bool{}
 	for _, rv := range g.snap.ReplicatedVolumes.All("") {
 		for _, m := range rv.Members {
 			if copies[m.Node]++; !rv.Removed && slices.Contains(g.volumes, rv.Volume) {
 				count, rank[m.Node] = max(count, rv.Replication.Replicas), -1
-				if since, failing := rv.Failing[m.Node]; failing && g.due(since.Add(rebuildAfter)) {
-					failed[m.Node] = true
-				}
 			}
 		}
 	}
@@ -148,13 +144,14 @@ func (g *volumeGroup) chooseHosts() {
 		}
 	}
 	var nodes []*holdfast.Node
+	failed := g.failedHost()
 	for id, n := range g.snap.Nodes.All("") {
 		switch st := g.nodeStatus(id); {
 		case !g.allows(n), rank[id] == 0 && id != g.home && (st.Drained || st.Dead() || st.IsDegraded()):
 			continue
 		case len(g.services) == 0 && rank[id] == 0 && id != g.home && id != target: // their constraints may have excluded it
 			continue
-		case st.Drained || failed[id] || st.Dead() && g.due(st.Since.Add(rebuildAfter)):
+		case st.Drained || id == failed || st.Dead() && g.due(st.Since.Add(rebuildAfter)):
 			rank[id] = 1
 		case id == g.home || id == target:
 			rank[id] = -2
@@ -170,6 +167,25 @@ func (g *volumeGroup) chooseHosts() {
 		zones[zone(best)]++
 		g.hosts, nodes = append(g.hosts, best.ID), slices.DeleteFunc(nodes, func(n *holdfast.Node) bool { return n == best })
 	}
+}
+
+// failedHost returns the node whose copy has been failing longest, once that is to be replaced, or "". There is only one, so that a
+// volume that is too large does not fill one spare disk after another.
+func (g *volumeGroup) failedHost() (node string) {
+	var oldest time.Time
+	for _, volume := range g.volumes {
+		if rv := g.snap.ReplicatedVolume(volume); rv != nil {
+			for _, m := range rv.Members {
+				if since, failing := rv.Failing[m.Node]; failing && (node == "" || since.Before(oldest)) {
+					node, oldest = m.Node, since
+				}
+			}
+		}
+	}
+	if node == "" || !g.due(oldest.Add(rebuildAfter)) {
+		return ""
+	}
+	return node
 }
 
 // volumeEvents translates the events of package failover. A Move reports a switchover.
@@ -296,7 +312,7 @@ func (g *volumeGroup) trackFailures(rv *holdfast.ReplicatedVolume) {
 	failing := map[string]time.Time{}
 	for _, m := range rv.Members {
 		c, since := g.snap.CopyOn(rv, m.Node), rv.Failing[m.Node]
-		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive || c.Risk != ""
+		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive
 		if m.Node != rv.Primary && (fails || !since.IsZero() && c.State != holdfast.MemberStandby) {
 			failing[m.Node] = cmp.Or(since, g.now)
 		}
@@ -316,7 +332,7 @@ func (g *volumeGroup) observeCopy(rv *holdfast.ReplicatedVolume, node string) fa
 		return m
 	}
 	report := g.snap.CopyOn(rv, node)
-	m.Drained = rv.Phase == holdfast.DatabaseSealing && (report.Risk != "" || st.Drained || st.IsDegraded() || !slices.Contains(g.hosts, node) || !g.fits(node))
+	m.Drained = rv.Phase == holdfast.DatabaseSealing && (report.Risk != "" || st.Drained || st.IsDegraded() || !slices.Contains(g.hosts, node) || !g.hasRoom(node))
 	for _, other := range rv.Members {
 		if st.CannotReach(g.nodeStatus(other.Node)) {
 			m.Unreachable = append(m.Unreachable, other.Node)
@@ -329,32 +345,6 @@ func (g *volumeGroup) observeCopy(rv *holdfast.ReplicatedVolume, node string) fa
 		m.Status.State = holdfast.MemberCatchingUp
 	}
 	return m
-}
-
-// fits reports whether node has room for all the services together, in place of their replicas there.
-func (g *volumeGroup) fits(node string) bool {
-	var wanted, present []*holdfast.Spec
-	for _, rel := range g.services {
-		if svc, _ := g.snap.Services.Get(store.ServiceKey(rel.App, rel.Service)); rel.Spec.Mode != holdfast.Job {
-			wanted = append(wanted, slices.Repeat([]*holdfast.Spec{&rel.Spec}, max(1, svc.DesiredReplicas(&rel.Spec)))...)
-		}
-	}
-	for _, r := range g.replicasOn(node) {
-		if rel := g.releaseOf(r.App, r.Service, r.Release); rel != nil {
-			present = append(present, &rel.Spec)
-		}
-	}
-	return slices.ContainsFunc(g.clusterView().all, func(n place.Node) bool { return n.ID == node && n.FitsAll(wanted, present) })
-}
-
-// replicasOn returns the services' replicas on node that have not ended.
-func (g *volumeGroup) replicasOn(node string) (all []*replica) {
-	for _, r := range g.all {
-		if r.App == g.app && r.Node == node && !r.ended() && slices.ContainsFunc(g.services, func(rel *holdfast.Release) bool { return rel.Service == r.Service }) {
-			all = append(all, r)
-		}
-	}
-	return all
 }
 
 // killFormerUsers replaces the replicas whose file system a failover has taken away, whatever their restart policy.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/failover"
+	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -47,8 +48,15 @@ func (g *volumeGroup) apart() bool {
 	return slices.ContainsFunc(g.volumes, func(volume string) bool { return g.snap.IsReplicated(volume) && g.boundNode(volume) != g.home })
 }
 
-// suitable reports whether the primaries may be on node.
+// suitable reports whether the primaries may stay on node. A lack of room counts only if it keeps a whole service down, as it can after
+// a failover to the only copy that was ahead.
 func (g *volumeGroup) suitable(node string) bool {
+	down := slices.ContainsFunc(g.services, func(rel *holdfast.Release) bool { return g.desired(rel) > 0 && g.specsOn(node, rel.Service) == nil })
+	return g.usable(node) && (!down || !g.crowded(node))
+}
+
+// usable reports whether node may have the primaries, and can mount them.
+func (g *volumeGroup) usable(node string) bool {
 	return slices.Contains(g.hosts, node) && !g.nodeStatus(node).Drained && !g.nodeStatus(node).Dead() && !slices.ContainsFunc(g.volumes, func(volume string) bool {
 		rv := g.snap.ReplicatedVolume(volume)
 		if rv == nil || rv.Primary != node {
@@ -59,10 +67,51 @@ func (g *volumeGroup) suitable(node string) bool {
 	})
 }
 
-// crowdedOut reports whether the node that a failover has just chosen lacks room for the services. The election could not avoid it,
-// because its copy was ahead.
-func (g *volumeGroup) crowdedOut(rv *holdfast.ReplicatedVolume) bool {
-	return !rv.FailedOver.IsZero() && g.now.Before(rv.Since.Add(stuckAfter)) && !g.fits(rv.Primary)
+// hasRoom reports whether node has room for each service, and for all together unless no node that could take over has.
+func (g *volumeGroup) hasRoom(node string) bool {
+	return !g.crowded(node) && !slices.ContainsFunc(g.services, func(rel *holdfast.Release) bool {
+		return place.Choose(g.clusterView().all, place.Want{Spec: &rel.Spec, Pin: node}).Node == ""
+	})
+}
+
+// crowded reports whether node lacks room for all the services together, while a node with current copies has it.
+func (g *volumeGroup) crowded(node string) bool {
+	return !g.fitsAll(node) && slices.ContainsFunc(g.hosts, func(other string) bool {
+		return g.usable(other) && g.fitsAll(other) && !slices.ContainsFunc(g.volumes, func(volume string) bool {
+			rv := g.snap.ReplicatedVolume(volume)
+			return rv == nil || rv.Primary != other && !slices.Contains(rv.Sync, other)
+		})
+	})
+}
+
+// fitsAll reports whether node has room for the desired replicas of all the services, in place of their replicas there.
+func (g *volumeGroup) fitsAll(node string) bool {
+	var wanted, present []*holdfast.Spec
+	for _, rel := range g.services {
+		wanted = append(wanted, slices.Repeat([]*holdfast.Spec{&rel.Spec}, g.desired(rel))...)
+		present = append(present, g.specsOn(node, rel.Service)...)
+	}
+	return slices.ContainsFunc(g.clusterView().all, func(n place.Node) bool { return n.ID == node && n.FitsAll(wanted, present) })
+}
+
+// desired returns how many replicas a service should keep running.
+func (g *volumeGroup) desired(rel *holdfast.Release) int {
+	if svc, _ := g.snap.Services.Get(store.ServiceKey(rel.App, rel.Service)); rel.Spec.Mode != holdfast.Job {
+		return svc.DesiredReplicas(&rel.Spec)
+	}
+	return 0
+}
+
+// specsOn returns the spec of each replica of a service on node that has not ended.
+func (g *volumeGroup) specsOn(node, service string) (specs []*holdfast.Spec) {
+	for _, r := range g.snap.Replicas.All(g.app + "-") {
+		if r.App == g.app && r.Service == service && r.Node == node && !g.observe(g.snap, r).ended() {
+			if rel := g.releaseOf(r.App, r.Service, r.Release); rel != nil {
+				specs = append(specs, &rel.Spec)
+			}
+		}
+	}
+	return specs
 }
 
 // neededMove returns the move that rv needs, and why; "" if it needs none.
@@ -75,8 +124,8 @@ func (g *volumeGroup) neededMove(rv *holdfast.ReplicatedVolume) (kind holdfast.M
 		return holdfast.MoveSwitchover, g.home, "its services also use a volume there"
 	case !wanted:
 		return holdfast.MoveToLocal, rv.Primary, "it no longer has x-holdfast.replicas"
-	case !g.suitable(rv.Primary) || g.crowdedOut(rv):
-		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.suitable(node) && g.fits(node) }); i >= 0 {
+	case !g.suitable(rv.Primary):
+		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.usable(node) && g.hasRoom(node) }); i >= 0 {
 			return holdfast.MoveSwitchover, rv.Sync[i], "its node is drained, or cannot run its services"
 		}
 	}

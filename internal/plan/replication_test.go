@@ -207,7 +207,7 @@ func TestVolumeWithoutServicesGetsNoNewCopies(t *testing.T) {
 }
 
 func TestFailoverChoosesANodeWithRoomForAllServices(t *testing.T) {
-	for name, ahead := range map[string]string{"in the election": "", "by a switchover": "b"} {
+	for name, ahead := range map[string]string{"in the election": "", "by a switchover": "shop_data shop_logs", "of the first": "shop_data", "of the second": "shop_logs"} {
 		t.Run(name, func(t *testing.T) {
 			w := newVolumeWorld(t, "a", "b", "c")
 			small := node("b")
@@ -216,7 +216,7 @@ func TestFailoverChoosesANodeWithRoomForAllServices(t *testing.T) {
 			w.run("service app cpus=1 replicas=4")
 			w.deployCopies(3)
 			w.tamper = func(c *holdfast.VolumeCopy) {
-				if c.Node == ahead && c.Position.Timeline == 1 {
+				if c.Node == "b" && strings.Contains(ahead, c.Volume) && c.Position.Timeline == 1 {
 					c.Position.Offset++
 				}
 			}
@@ -227,6 +227,29 @@ func TestFailoverChoosesANodeWithRoomForAllServices(t *testing.T) {
 			w.expect("c", "abc")
 		})
 	}
+}
+
+func TestDrainMovesServicesThatFitNowhereInFull(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c")
+	w.run("service app cpus=1 replicas=6")
+	w.deployCopies(3)
+	w.run("node a drained", "members a")
+	for range 3 {
+		w.run("converge")
+	}
+	w.expect("b", "abc")
+}
+
+func TestOneFailingCopyIsReplacedAtATime(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c", "d", "e")
+	w.deployCopies(3)
+	w.tamper = func(c *holdfast.VolumeCopy) {
+		if c.Node >= "c" { // the volume fills their disks
+			c.State = holdfast.MemberFailed
+		}
+	}
+	w.run("after 0s", "after 11m", "after 11m", "after 11m")
+	w.expect("a", "abcd")
 }
 
 func TestFailingCopyOnALiveNodeIsRebuilt(t *testing.T) {
