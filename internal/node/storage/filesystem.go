@@ -166,12 +166,12 @@ func (fs *fileSystem) counts(name string) bool {
 }
 
 // writeOut starts to sync the file system if it has new data. Many apps never sync an upload, and the kernel would keep it only in
-// memory for 30 s.
+// memory for 30 s. A child process does it, because an agent cannot exit while it waits for a standby.
 func (fs *fileSystem) writeOut() {
 	if fs.counts("delayed_allocation_blocks") && fs.writingOut.CompareAndSwap(false, true) {
 		go func() {
 			defer fs.writingOut.Store(false)
-			_ = syncFS(fs.point) // the app's own syncs report the same error
+			_ = exec.Command("sync", "--file-system", fs.point).Run() // the app's own syncs report the same error
 		}()
 	}
 }
