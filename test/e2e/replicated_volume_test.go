@@ -209,6 +209,12 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	if now := l.waitReady("notes", 1)[0].ID; now != replica || home.Process("storage") == process {
 		t.Errorf("replica %s is now %s, or the storage process was not upgraded", replica, now)
 	}
+	l.Eventually(time.Minute, "a restore does not guess the newest snapshot", func() error {
+		if out := l.Try(l.dir, "volume", "restore", "shop_data").Err; !strings.Contains(out, "may have the newest") {
+			return errors.New(out)
+		}
+		return nil
+	})
 	netlab.PowerOn(standby)
 	l.awaitSafe(true)
 

@@ -252,6 +252,11 @@ func restorable(snap *store.Snapshot, all []api.VolumeSnapshot, name, id string)
 	wanted := len(all) - 1
 	if id != "" {
 		wanted = slices.IndexFunc(all, func(s api.VolumeSnapshot) bool { return s.ID == id })
+	} else if rv := snap.ReplicatedVolume(name); rv != nil {
+		if i := slices.IndexFunc(rv.Members, func(m holdfast.DatabaseMember) bool { return snap.NodeStatus(m.Node).Dead() }); i >= 0 {
+			return "", holdfast.Errorf(holdfast.ErrUnavailable, "node %s is dead, and may have the newest snapshot: name one of holdfast volume snapshots %s",
+				snap.NodeName(rv.Members[i].Node), name)
+		}
 	}
 	if wanted < 0 {
 		return "", holdfast.Errorf(holdfast.ErrNotFound, "no live node has such a snapshot of volume %[1]s: see holdfast volume snapshots %[1]s", name)
