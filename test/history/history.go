@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/anishathalye/porcupine"
 )
@@ -109,11 +110,57 @@ func (h *History) Check() error {
 		byKey[in.Key] = append(byKey[in.Key], o)
 	}
 	for key, all := range byKey {
-		if !porcupine.CheckOperations(model, all) {
-			return fmt.Errorf("what was done to %q is not linearizable:\n%s", key, show(all))
+		result := porcupine.CheckOperationsTimeout(model, settle(all), searchLimit)
+		if result != porcupine.Ok {
+			result = porcupine.CheckOperationsTimeout(model, all, searchLimit)
+		}
+		if result != porcupine.Ok {
+			return fmt.Errorf("what was done to %q is not known to be linearizable (%s):\n%s", key, result, show(all))
 		}
 	}
 	return nil
+}
+
+// searchLimit bounds the search for one key, whose time and memory are exponential in the number of pending writes.
+const searchLimit = time.Minute
+
+// settle returns the operations on one key with the likely outcome of each pending write: it took effect if another operation saw
+// its value, and otherwise never. If the result is linearizable, so is all.
+func settle(all []porcupine.Operation) (settled []porcupine.Operation) {
+	read, counted, highest := map[string]bool{}, map[string]bool{}, 0
+	for _, o := range all {
+		in, out := o.Input.(Op), o.Output.(string)
+		switch {
+		case in.Kind == Incr:
+			counted[out] = true
+		case in.Kind == Get:
+			read[out] = true
+		case in.Kind == Swap && out == "OK":
+			read[in.Want] = true
+		}
+		if n, err := strconv.Atoi(out); err == nil {
+			highest = max(highest, n)
+		}
+	}
+	count := 0
+	for _, o := range all {
+		switch in := o.Input.(Op); {
+		case o.Output != pending:
+		case in.Kind == Incr: // the earliest one explains the lowest count that no client was told
+			for count++; counted[strconv.Itoa(count)]; {
+				count++
+			}
+			if o.Output = strconv.Itoa(count); count > highest {
+				continue
+			}
+		case read[in.Value]:
+			o.Output = "OK"
+		default:
+			continue
+		}
+		settled = append(settled, o)
+	}
+	return settled
 }
 
 // show formats operations in start order, one per line.

@@ -1,6 +1,7 @@
 package history_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -52,5 +53,23 @@ func TestCheck(t *testing.T) {
 				t.Errorf("%v, want one that names %q", err, tc.bad)
 			}
 		})
+	}
+}
+
+// A search through all outcomes of the pending writes would not end.
+func TestCheckWithManyPendingWrites(t *testing.T) {
+	h, count, value := &history.History{}, 0, ""
+	for i := range int64(200) {
+		written := fmt.Sprint("v", i)
+		h.Begin(1, history.Op{Kind: history.Incr, Key: "n"}, 10*i)
+		h.Begin(1, history.Op{Kind: history.Set, Key: "k", Value: written}, 10*i)
+		if count++; i%3 == 0 { // these two take effect
+			count, value = count+1, written
+		}
+		h.End(h.Begin(2, history.Op{Kind: history.Incr, Key: "n"}, 10*i+1), fmt.Sprint(count), 10*i+2)
+		h.End(h.Begin(2, history.Op{Kind: history.Get, Key: "k"}, 10*i+1), value, 10*i+2)
+	}
+	if err := h.Check(); err != nil {
+		t.Error(err)
 	}
 }
