@@ -25,6 +25,7 @@ configs:
     content: |
       [database]
       DB_TYPE = sqlite3
+      SQLITE_JOURNAL_MODE = PERSIST
       [security]
       INSTALL_LOCK = true
       [repository]
