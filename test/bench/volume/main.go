@@ -46,6 +46,9 @@ func main() {
 			rivals = append(rivals, rival{"QEMU quorum", qemuQuorum(t, nodes), 1}, rival{"GlusterFS", glusterFS(t, nodes), 1})
 		}
 		for _, w := range [][2]string{{"commit", "SQLite commit, ms"}, {"write", "sequential write, MiB/s"}, {"create", "new 4 KiB files/s"}, {"read", "cached reads/s"}} {
+			if w[0] == "create" { // no target compares it with the peers, and they take minutes
+				rivals = rivals[:2]
+			}
 			own := measure(n, w[0], volume(n), 1)
 			fmt.Printf("%s (median of 3)\n  %-20s %10.2f\n", w[1], "Holdfast", own)
 			for _, r := range rivals {
