@@ -28,6 +28,10 @@ func (l *loop) command(c *conn, args [][]byte) bool {
 	if c.before >= 0 && c.writes > 0 {
 		return false // the selected database depends on a transaction in flight
 	}
+	// Subscriptions take effect at once. Clients do not wait for the reply, and would miss a message that they cause next.
+	if c.held > 0 && (c.held >= maxWaiting || !bytes.HasSuffix(bytes.ToUpper(args[0]), []byte("SUBSCRIBE"))) {
+		return false
+	}
 	cmd := l.lookup(args[0])
 	if cmd == nil || c.service == nil || c.multi != nil || len(c.subs) > 0 && c.proto < 3 || !cmd.Takes(len(args)) {
 		if c.writes+c.reads > 0 {

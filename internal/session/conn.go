@@ -36,7 +36,7 @@ type conn struct {
 	writes int    // commands that wait for the log
 	reads  int    // commands that wait for Log.Read
 	last   bool   // the last of those may block, so nothing may overtake it
-	held   bool   // out waits for an announcement
+	held   int    // announcements that out waits for
 
 	postponed    bool     // its service has had its turn
 	payer        *service // counts buffered; see account
@@ -101,7 +101,7 @@ func (l *loop) close(c *conn) {
 
 // stalled reports whether c's input must not be processed for now.
 func (c *conn) stalled() bool {
-	return c.eof || c.awaits || c.held || c.postponed || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
+	return c.eof || c.awaits || c.postponed || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
 }
 
 func (l *loop) readable(c *conn) {
@@ -180,7 +180,7 @@ func (l *loop) process(c *conn, in []byte) int {
 // send sends the replies to c.
 func (l *loop) send(c *conn) {
 	if len(l.out) > 0 {
-		if len(c.out) > 0 || c.held {
+		if len(c.out) > 0 || c.held > 0 {
 			c.out = append(c.out, l.out...)
 		} else {
 			n, errno := epoll.Send(c.fd, l.out)
@@ -207,7 +207,7 @@ func (l *loop) send(c *conn) {
 
 // flush sends c's buffered output. It reports false if c is closed.
 func (l *loop) flush(c *conn) bool {
-	for len(c.out) > 0 && !c.held {
+	for len(c.out) > 0 && c.held == 0 {
 		n, errno := epoll.Send(c.fd, c.out)
 		if errno == unix.EAGAIN {
 			break
@@ -235,7 +235,7 @@ func (l *loop) watch(c *conn) bool {
 	if !c.stalled() && !c.backlogged() {
 		events |= unix.EPOLLIN
 	}
-	if len(c.out) > 0 && !c.held {
+	if len(c.out) > 0 && c.held == 0 {
 		events |= unix.EPOLLOUT
 	}
 	if c.blocked != nil {
@@ -249,7 +249,7 @@ func (l *loop) watch(c *conn) bool {
 }
 
 // backlogged reports whether c has buffered commands that cannot be executed yet.
-func (c *conn) backlogged() bool { return len(c.in) > 0 && c.writes+c.reads > 0 }
+func (c *conn) backlogged() bool { return len(c.in) > 0 && c.writes+c.reads+c.held > 0 }
 
 // resume continues with c's buffered commands.
 func (l *loop) resume(c *conn) {

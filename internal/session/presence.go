@@ -67,10 +67,10 @@ func (l *loop) announce(c *conn) {
 		v.announce(false, func() {})
 		return
 	}
-	c.held = true
+	c.held++
 	v.announce(false, func() {
 		l.post(func() {
-			if c.held = false; c.gen == gen && l.flush(c) {
+			if c.held--; c.gen == gen && l.flush(c) {
 				l.resume(c)
 			}
 		})

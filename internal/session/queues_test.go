@@ -128,10 +128,11 @@ func TestBlockingPopsSurviveFailover(t *testing.T) {
 	}
 }
 
-// slowLog passes blocking pops to the test instead of submitting them.
+// slowLog passes the commands that contain holds to the test instead of submitting them.
 type slowLog struct {
 	Log
-	pops chan heldPop
+	holds string
+	pops  chan heldPop
 }
 
 type heldPop struct {
@@ -140,7 +141,7 @@ type heldPop struct {
 }
 
 func (l *slowLog) Submit(batch []byte, done func([][]byte, error)) {
-	if !bytes.Contains(batch, []byte("HOLDFAST.POP")) {
+	if !bytes.Contains(batch, []byte(l.holds)) {
 		l.Log.Submit(batch, done)
 		return
 	}
@@ -152,7 +153,7 @@ func (l *slowLog) Submit(batch []byte, done func([][]byte, error)) {
 
 // A pop that is in the log when its client stops waiting loses nothing.
 func TestPopInFlight(t *testing.T) {
-	w, log := &wire{groups: map[uint64]*raftgroup.Group{}}, &slowLog{pops: make(chan heldPop, 1)}
+	w, log := &wire{groups: map[uint64]*raftgroup.Group{}}, &slowLog{holds: "HOLDFAST.POP", pops: make(chan heldPop, 1)}
 	addr := serveOn(t, func(s *keyspace.Space) (_ Log, err error) {
 		log.Log, err = w.join(t, 1, "", 1)(s)
 		return log, err
@@ -193,6 +194,32 @@ func TestPopInFlight(t *testing.T) {
 	admin.do("RPUSH", "q", "c")
 	finish(<-log.pops)
 	c.expectReply(`["q" "c"]`)
+}
+
+// Celery subscribes to each result without waiting for the reply, and then starts the task.
+func TestSubscriptionsDoNotWaitForEarlierOnes(t *testing.T) {
+	w, log := &wire{groups: map[uint64]*raftgroup.Group{}}, &slowLog{holds: "result", pops: make(chan heldPop, 2)}
+	addr := serveOn(t, func(s *keyspace.Space) (_ Log, err error) {
+		log.Log, err = w.join(t, 1, "", 1)(s)
+		return log, err
+	}, nil)
+	c := dial(t, addr, "secret")
+	fmt.Fprint(c, "SUBSCRIBE result1\r\nSUBSCRIBE result2\r\nPING\r\n")
+	var announcements []heldPop
+	for range 2 {
+		select {
+		case a := <-log.pops:
+			announcements = append(announcements, a)
+		case <-time.After(time.Minute):
+			t.Fatal("the second subscription waits for the log")
+		}
+	}
+	for _, a := range announcements {
+		a.submit()
+	}
+	for _, want := range []string{`["subscribe" "result1" :1]`, `["subscribe" "result2" :2]`, `["pong" ""]`} {
+		c.expectReply(want)
+	}
 }
 
 func TestHandoverKeepsBlockedPops(t *testing.T) {
