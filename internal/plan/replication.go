@@ -15,8 +15,12 @@ import (
 // This file connects replicated volumes to package failover. A member is a copy. The volume's binding follows the primary, so its
 // services are placed as with a local volume.
 
-// keptRemoved is the least time for which a removed volume's record stays, for the nodes that never reported their copies.
-const keptRemoved = time.Minute
+const (
+	// keptRemoved is the least time for which a removed volume's record stays, for the nodes that never reported their copies.
+	keptRemoved = time.Minute
+	// creationTimeout is how long a deploy waits for a new volume that reports no error.
+	creationTimeout = 5 * time.Minute
+)
 
 // volumeGroup plans volumes that services link. They have their copies on the same nodes, and their primaries on one.
 type volumeGroup struct {
@@ -385,8 +389,12 @@ func (w *serviceReconciler) awaitsPrimary(spec *holdfast.Spec) bool {
 			w.noCapacity("waits for a node for volume " + v.Name + " that can run all its services")
 		case isNew, rv != nil && w.snap.IsReplicated(v.Name) && (!rv.Open || w.boundNode(v.Name) != rv.Primary):
 			primary := w.snap.CopyOn(rv, rv.Primary)
-			why := cmp.Or(rv.Reason, primary.Mount.Error, primary.Detail, "its copies are being created")
-			w.blocked = obstacle{reason: "waits for volume " + v.Name + ": " + why, permanent: w.due(rv.Since.Add(stuckAfter))}
+			problem, patience := cmp.Or(primary.Mount.Error, primary.Detail), stuckAfter
+			if isNew && problem == "" && rv.Phase == holdfast.DatabaseActive {
+				patience = creationTimeout
+			}
+			why := cmp.Or(rv.Reason, problem, "its copies are being created")
+			w.blocked = obstacle{reason: "waits for volume " + v.Name + ": " + why, permanent: w.due(rv.Since.Add(patience))}
 		default:
 			continue
 		}

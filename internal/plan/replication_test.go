@@ -272,3 +272,18 @@ func TestFailingCopyOnALiveNodeIsRebuilt(t *testing.T) {
 	becomes(holdfast.MemberCatchingUp, "after 0s", "after 1m") // a full disk fails each resynchronization anew
 	w.expect("a", "abd")
 }
+
+func TestSlowCreationFailsNoDeploy(t *testing.T) {
+	for problem, patience := range map[string]string{"": "after 5m", "no free loop device": "after 1m"} {
+		w := newVolumeWorld(t, "a", "b", "c")
+		w.tamper = func(c *holdfast.VolumeCopy) { c.Mount = holdfast.VolumeMount{Error: problem} }
+		failed := func() bool { s, _ := w.snap().Services.Get("shop/app"); return s.Backoff.Lost }
+		if w.deployCopies(3); problem == "" {
+			w.run("after 4m")
+		}
+		early := failed()
+		if w.run(patience); early || !failed() {
+			t.Errorf("with the problem %q, the deploy has failed early: %v, and in the end: %v", problem, early, failed())
+		}
+	}
+}
