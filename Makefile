@@ -14,7 +14,7 @@ export GOFLAGS += -trimpath
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
 	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql curl tmux redis-server redis-tools \
-	python3-redis python3-celery python3-rq php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus keepalived e2fsprogs
+	python3-redis python3-celery python3-rq php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus keepalived e2fsprogs rsync
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 

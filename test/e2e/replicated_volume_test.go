@@ -24,6 +24,7 @@ type volumeLab struct {
 	segment *netlab.Segment
 	server  string // the service
 	writers []*noteWriter
+	watches []*statusWatch
 }
 
 const threeCopies = "x-holdfast: {replicas: 3, size: 1g}"
@@ -88,11 +89,14 @@ func (l *volumeLab) awaitSafe(want bool) {
 func (l *volumeLab) during(what string, spared *netlab.Node, change func()) {
 	l.T.Helper()
 	l.Node = l.after(spared)
-	notes, stop := writeNotes(l.Node)
+	notes, stop := writeNotes(l.Node, l.watches...)
 	notes.progress(l.app)
 	change()
 	notes.progress(l.app)
 	stop()
+	for _, watch := range l.watches {
+		watch.forgetClients()
+	}
 	l.writers = append(l.writers, notes)
 	l.T.Logf("%s: the longest gap among %d notes was %v", what, len(notes.acked), notes.gap.Round(time.Millisecond))
 	stored := map[string]bool{}
@@ -264,6 +268,44 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	l.awaitNoCopies()
 }
 
+// It follows the guide.
+func TestBindMountBecomesAReplicatedVolume(t *testing.T) {
+	variantOf(t, TestReplicatedVolume)
+	t.Parallel()
+	s := volumeCluster(t, "1g")
+	home, dir := s.Nodes[0], filepath.Join(s.Nodes[0].DataDir(), "wiki")
+	after := notesApp(t, threeCopies)
+	before := strings.Replace(after, `"data:/data"`, `"`+dir+`:/data"`, 1)
+	home.Output("mkdir", dir)
+	l := &volumeLab{app: deploy(t, home, before), segment: s, server: "notes"}
+	replica := l.waitReady("notes", 1)[0].ID
+	copyFiles := func(flags string) {
+		home.Output("sh", "-c", "rsync -aHAX --numeric-ids --delete "+flags+" $0/ $1/", dir, volumePath(home, "data", ""))
+	}
+	here := func(args ...string) { home.Holdfast(l.dir, args...) } // a bind mount is on the node that deploys it
+	l.during("first copy", home, func() {
+		l.write(strings.Replace(before, "services:\n", fmt.Sprintf(
+			"services:\n  import: {x-holdfast: {go: {dir: %q, package: ./test/e2e/server}}, volumes: ['data:/data']}\n", repository(t)), 1))
+		here("up")
+		if l.hostOf("import", s.Nodes) != home {
+			here("volume", "move", "shop_data", "--to", home.Name)
+		}
+		copyFiles("")
+	})
+	if now := l.waitReady("notes", 1)[0].ID; now != replica {
+		t.Errorf("the first copy has replaced replica %s", replica)
+	}
+	l.during("last changes", home, func() {
+		l.write(after)
+		here("stop", "notes")
+		copyFiles("--checksum")
+		home.Output("sync", "-f", volumePath(home, "data", ""))
+		here("up", "--remove-orphans")
+	})
+	l.awaitSafe(true)
+	l.during("power cut", home, home.PowerOff)
+}
+
 // Every third fault hits while the copies still recover from the previous one.
 func TestVolumeSurvivesFaults(t *testing.T) {
 	if *volumeFaults == 0 {
@@ -271,6 +313,7 @@ func TestVolumeSurvivesFaults(t *testing.T) {
 	}
 	l := newVolumeLab(t, threeCopies)
 	l.awaitSafe(true)
+	l.watches = append(l.watches, watchStatus(t, l.segment))
 	storageFaults := []netlab.Kind{
 		netlab.ProcessDies("storage"), netlab.ProcessStops("storage"), netlab.ProcessHangs("storage"), netlab.Lasting(longFault, netlab.ProcessHangs("storage")),
 	}

@@ -37,7 +37,8 @@ type noteWriter struct {
 	gap   time.Duration // the longest between two acknowledgments
 }
 
-func writeNotes(n *netlab.Node) (w *noteWriter, stop func()) {
+// writeNotes tells the watches of each acknowledgment.
+func writeNotes(n *netlab.Node, watches ...*statusWatch) (w *noteWriter, stop func()) {
 	w = &noteWriter{acked: map[string]time.Time{}}
 	done, ended, client := make(chan struct{}), make(chan struct{}), n.Client()
 	go func() {
@@ -53,6 +54,9 @@ func writeNotes(n *netlab.Node) (w *noteWriter, stop func()) {
 				w.mu.Lock()
 				w.acked[text], w.gap, last = time.Now(), max(w.gap, time.Since(last)), time.Now()
 				w.mu.Unlock()
+				for _, watch := range watches {
+					watch.served("the writer of notes")
+				}
 			}
 		}
 	}()
