@@ -38,6 +38,7 @@ type labDisk struct {
 type labContent struct {
 	cached, stored []byte
 	unsynced       []labWrite
+	syncs          int
 }
 
 type labWrite struct {
@@ -117,6 +118,7 @@ func (f labFile) Sync() error {
 			w.applyTo(&c.stored)
 		}
 		c.unsynced = nil
+		c.syncs++
 	})
 }
 
