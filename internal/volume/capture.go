@@ -4,15 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 )
 
 // Freezer pauses the replicas that use a volume during a snapshot. With the zero Freezer, a
@@ -125,17 +123,13 @@ func (s *Store) frozenPass(ctx context.Context, name string, m *mirror, f Freeze
 	return info, errors.Join(err, thaw())
 }
 
-// CheckRoom returns ErrUnavailable if free space is below the reserve that snapshots leave for
-// volumes: 5% of the disk, at most 1 GiB.
+// CheckRoom returns ErrUnavailable if the disk is almost full. Snapshots leave the rest for volumes.
 func (s *Store) CheckRoom() error {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(s.dir, &fs); err != nil {
-		return fmt.Errorf("read free space of %s: %w", s.dir, err)
+	disk, err := diskspace.Of(s.dir)
+	if err == nil && disk.Free < disk.Reserve() {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "less than %d MiB would remain free in %s: remove snapshots (holdfast volume snapshots) or add space", disk.Reserve()>>20, s.dir)
 	}
-	if reserve := min(int64(fs.Blocks)*fs.Bsize/20, 1<<30); int64(fs.Bavail)*fs.Bsize < reserve {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "less than %d MiB would remain free in %s: remove snapshots (holdfast volume snapshots) or add space", reserve>>20, s.dir)
-	}
-	return nil
+	return err
 }
 
 // checkedReader calls check before each read, and fails with its error.

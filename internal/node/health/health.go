@@ -3,18 +3,16 @@ package health
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"maps"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/cert"
 	"github.com/holdfast/holdfast/internal/plan/alert"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -26,18 +24,9 @@ const (
 
 // Probes measure a node.
 type Probes struct {
-	Disk        func() (available, size uint64, err error)
+	Disk        func() (diskspace.Space, error)
 	Certificate func() (from, until time.Time)
 	Hosts       func(context.Context) (map[string]cert.Validity, error) // the gateway's certificates
-}
-
-// DiskSpace measures the file system of dir in bytes. Like df's percentage, it ignores the blocks reserved for root.
-func DiskSpace(dir string) (available, size uint64, _ error) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, 0, fmt.Errorf("measure the disk of %s: %w", dir, err)
-	}
-	return st.Bavail * uint64(st.Bsize), (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize), nil
 }
 
 // Reporter keeps a node's record current. The zero value is ready to use.
@@ -86,8 +75,8 @@ func (r *Reporter) Run(ctx context.Context, state *store.Store, node string, p P
 
 // measure updates h. What it cannot measure keeps its value, so that a restart resolves no alert.
 func (r *Reporter) measure(ctx context.Context, h holdfast.NodeHealth, p Probes) holdfast.NodeHealth {
-	if available, size, err := p.Disk(); err == nil {
-		h.DiskLow = 100*available < lowPercent*size || h.DiskLow && 100*available < okPercent*size
+	if disk, err := p.Disk(); err == nil {
+		h.DiskLow = 100*disk.Free < lowPercent*disk.Size || h.DiskLow && 100*disk.Free < okPercent*disk.Size
 	}
 	if text := r.backupError.Load(); text != nil {
 		h.BackupError = *text

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/cert"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 )
 
 func TestMeasure(t *testing.T) {
@@ -19,8 +20,8 @@ func TestMeasure(t *testing.T) {
 		},
 	}
 	h := holdfast.NodeHealth{BackupError: "from before the restart"}
-	for i, available := range []uint64{12, 9, 14, 15} {
-		p.Disk = func() (uint64, uint64, error) { return available, 100, nil }
+	for i, available := range []int64{12, 9, 14, 15} {
+		p.Disk = func() (diskspace.Space, error) { return diskspace.Space{Free: available, Size: 100}, nil }
 		if h = r.measure(t.Context(), h, p); h.DiskLow != (i == 1 || i == 2) {
 			t.Errorf("with %d%% available: %+v", available, h)
 		}

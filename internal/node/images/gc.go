@@ -7,11 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -52,12 +51,12 @@ func (m *Manager) CollectGarbage(ctx context.Context, dataDir string) error {
 }
 
 // freePercent returns the free space of a directory's disk in percent, or 100 if it is unknown.
-func freePercent(dir string) uint64 {
-	var st unix.Statfs_t
-	if unix.Statfs(dir, &st) != nil || st.Blocks == 0 {
+func freePercent(dir string) int64 {
+	disk, err := diskspace.Of(dir)
+	if err != nil || disk.Size == 0 {
 		return 100
 	}
-	return 100 * st.Bavail / (st.Blocks - st.Bfree + st.Bavail) // like df, without the blocks reserved for root
+	return 100 * disk.Free / disk.Size
 }
 
 // removeUnused removes images older than before that no release in history references, so that no

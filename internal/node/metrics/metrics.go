@@ -56,9 +56,9 @@ func (c Collector) Collect(out chan<- prometheus.Metric) {
 }
 
 func (c Collector) resources(s sink) {
-	if available, size, err := c.Disk(); err == nil {
-		s.gauge("disk_available_bytes", "Free space on the disk of the data directory.", float64(available))
-		s.gauge("disk_size_bytes", "Usable size of the disk of the data directory.", float64(size))
+	if disk, err := c.Disk(); err == nil {
+		s.gauge("disk_available_bytes", "Free space on the disk of the data directory.", float64(disk.Free))
+		s.gauge("disk_size_bytes", "Usable size of the disk of the data directory.", float64(disk.Size))
 	}
 	for _, u := range c.Use() {
 		s := s.with("app", u.App, "service", u.Service)

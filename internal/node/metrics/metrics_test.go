@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/health"
 	"github.com/holdfast/holdfast/internal/node/usage"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 )
 
 // exported returns the names of the metrics of a node that uses every feature.
@@ -32,7 +33,7 @@ func exported(t *testing.T, member, stale bool) map[string]bool {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(Collector{
 		Probes: health.Probes{
-			Disk: func() (uint64, uint64, error) { return health.DiskSpace(".") }, Certificate: func() (time.Time, time.Time) { return now, now },
+			Disk: func() (diskspace.Space, error) { return diskspace.Of(".") }, Certificate: func() (time.Time, time.Time) { return now, now },
 			Hosts: func(context.Context) (map[string]cert.Validity, error) { return map[string]cert.Validity{"": {}}, nil },
 		},
 		Snapshot: func() *store.Snapshot { return snap }, IsMember: func() bool { return member }, Stale: func() (time.Time, bool) { return now, stale },

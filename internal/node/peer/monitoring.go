@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -35,7 +36,7 @@ func (p *Peer) Metrics() http.Handler {
 
 func (p *Peer) probes() health.Probes {
 	return health.Probes{
-		Disk:        func() (uint64, uint64, error) { return health.DiskSpace(p.Cluster.Config().DataDir) },
+		Disk:        func() (diskspace.Space, error) { return diskspace.Of(p.Cluster.Config().DataDir) },
 		Certificate: p.Cluster.Credentials().Validity, Hosts: p.Gateway.Certificates,
 	}
 }
