@@ -105,16 +105,19 @@ func emptyDir(path string) error {
 // restoreLinked is exchange for a linked volume, whose content cannot be renamed into a snapshot.
 func (s *Store) restoreLinked(ctx context.Context, kept Snapshot, write func(dir string) error) error {
 	data, next := s.data(kept.Volume), filepath.Join(s.MountPoint(kept.Volume), nextDir)
-	err := s.addSnapshot(&kept, func(dir string) error {
-		m := newMirror(data, dir)
-		m.room = s.CheckRoom
-		return m.pass(ctx, false)
-	})
-	if err == nil {
-		err = emptyDir(next)
-	}
+	err := emptyDir(next)
 	if err == nil {
 		err = write(next)
+	}
+	if err == nil {
+		err = syncTree(next)
+	}
+	if err == nil { // last, because it becomes the newest snapshot, which a second attempt would restore
+		err = s.addSnapshot(&kept, func(dir string) error {
+			m := newMirror(data, dir)
+			m.room = s.CheckRoom
+			return m.pass(ctx, false)
+		})
 	}
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(next))

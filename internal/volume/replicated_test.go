@@ -3,6 +3,7 @@ package volume
 import (
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/holdfast/holdfast"
@@ -65,6 +66,21 @@ func TestEveryWriteOfAConversionMayFail(t *testing.T) {
 		}
 	}
 	durabletest.Run(t, map[string]durabletest.Scenario{"to replicated": scenario(0), "to local": scenario(1)})
+}
+
+// Otherwise a second attempt would take that for the newest one.
+func TestFailedRestoreLeavesNoSnapshot(t *testing.T) {
+	testenv.Root(t)
+	c := newConvertible(t)
+	must(t, c.convert())
+	want, err := c.FindSnapshot("data", "")
+	must(t, err)
+	if c.restoreLinked(ctx, Snapshot{Volume: "data"}, func(string) error { return syscall.ENOSPC }) == nil {
+		t.Fatal("restored")
+	}
+	if got, err := c.FindSnapshot("data", ""); err != nil || got.ID != want.ID {
+		t.Errorf("the newest snapshot is %s, want %s: %v", got.ID, want.ID, err)
+	}
 }
 
 // A restored cluster state may call a replicated volume local.

@@ -252,14 +252,12 @@ func (s *Store) RemoveSnapshot(volume, id string) error {
 	return nil
 }
 
-// Discard atomically renames path, which is below the store's directory, away and then deletes it.
+// Discard atomically renames path, which is below the store's directory, away and then deletes it. It creates no directory, so it
+// works on a full disk.
 func (s *Store) Discard(path string) error {
-	gone, err := os.MkdirTemp(s.dir, gonePrefix)
-	if err != nil {
+	gone := filepath.Join(s.dir, gonePrefix+rand.Text()[:10])
+	if err := os.Rename(path, gone); err != nil {
 		return err
-	}
-	if err := os.Rename(path, filepath.Join(gone, filepath.Base(path))); err != nil {
-		return errors.Join(err, os.Remove(gone))
 	}
 	if err := durable.SyncDir(filepath.Dir(path)); err != nil {
 		return err
