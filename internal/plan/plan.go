@@ -37,9 +37,9 @@ type planner struct {
 	volumeUser   map[string]*holdfast.Replica // newest replica that mounts each local volume, by name; built lazily
 	view         *view                        // built lazily
 	created      []created
-	waits        map[string]bool // blocked apps, which changes to other apps may unblock
-	newPrimaries map[string]int  // of replicated volumes, by node
-	unsettled    bool            // there are actions that belong to no app
+	waits        map[string]bool   // blocked apps, which changes to other apps may unblock
+	newPrimaries map[string]string // the nodes of the replicated volumes that this plan creates
+	unsettled    bool              // there are actions that belong to no app
 	actions      []Action
 	next         time.Time
 	nodesDue     time.Time // when to judge nodes again
@@ -69,7 +69,7 @@ func newPlanner(snap *store.Snapshot, now time.Time, random *rand.Rand) *planner
 		snap: snap, now: now, random: random, delegates: snap.OnKubernetes(), replicas: make(map[string][]*replica),
 		nodeStatuses: make(map[string]*holdfast.NodeStatus), nodeInfos: make(map[string]nodeInfo),
 		releases: make(map[releaseID]*holdfast.Release), domains: make(map[string]map[string]bool), waits: make(map[string]bool),
-		newPrimaries: make(map[string]int),
+		newPrimaries: make(map[string]string),
 	}
 }
 

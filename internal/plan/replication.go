@@ -25,12 +25,13 @@ const (
 // volumeGroup plans volumes that services link. They have their copies on the same nodes, and their primaries on one.
 type volumeGroup struct {
 	*planner
-	app      string
-	volumes  []string
-	services []*holdfast.Release
-	wanted   map[string]*holdfast.Replication // by volume of the app; nil for one that is to be local
-	home     string                           // the node for the primaries; "" if there is none
-	hosts    []string                         // the nodes that should have copies, best first
+	app       string
+	volumes   []string
+	services  []*holdfast.Release
+	wanted    map[string]*holdfast.Replication // by volume of the app; nil for one that is to be local
+	home      string                           // the node for the primaries; "" if there is none
+	hosts     []string                         // the nodes that should have copies, best first
+	spareDown bool                             // a node that could have a copy is dead or degraded
 }
 
 // replicateVolumes plans the replicated volumes of the selected apps, whose replicas must be loaded. It returns when to plan again.
@@ -122,8 +123,10 @@ func (g *volumeGroup) findHome() (home string) {
 		return home
 	}
 	nodes := slices.DeleteFunc(slices.Clone(g.clusterView().all), func(n place.Node) bool { return !g.allows(n.Node) })
-	for i := range nodes {
-		nodes[i].Replicas += g.newPrimaries[nodes[i].ID]
+	for _, node := range g.newPrimaries {
+		if i := slices.IndexFunc(nodes, func(n place.Node) bool { return n.ID == node }); i >= 0 {
+			nodes[i].Replicas++
+		}
 	}
 	return place.Choose(nodes, place.Want{Spec: &g.services[0].Spec}).Node
 }
@@ -151,7 +154,10 @@ func (g *volumeGroup) chooseHosts() {
 	failed := g.failedHost()
 	for id, n := range g.snap.Nodes.All("") {
 		switch st := g.nodeStatus(id); {
-		case !g.allows(n), rank[id] == 0 && id != g.home && (st.Drained || st.Dead() || st.IsDegraded()):
+		case !g.allows(n):
+			continue
+		case rank[id] == 0 && id != g.home && (st.Drained || st.Dead() || st.IsDegraded()):
+			g.spareDown = g.spareDown || !st.Drained
 			continue
 		case len(g.services) == 0 && rank[id] == 0 && id != g.home && id != target: // their constraints may have excluded it
 			continue
@@ -226,7 +232,7 @@ func (g *volumeGroup) plan(volume string) {
 	usable := want != nil && !gone(g.snap, node) && !g.nodeStatus(node).Dead() && g.needed() && g.snap.DatabaseIn(volume) == nil
 	switch inUse := g.snap.IsReplicated(volume); {
 	case rv == nil && usable && !inUse:
-		g.newPrimaries[node]++
+		g.newPrimaries[volume] = node
 		g.add(volumeAction(holdfast.ReplicatedVolume{Replication: *want, Database: holdfast.Database{
 			App: g.app, Volume: volume, Engine: holdfast.BlockEngine, ID: g.secret(2), Epoch: 1, Phase: holdfast.DatabaseActive, Since: g.now,
 			Reason: "the primary is starting", Primary: node, Members: []holdfast.DatabaseMember{{Node: node}},
@@ -255,7 +261,7 @@ func (g *volumeGroup) advance(rv holdfast.ReplicatedVolume, want *holdfast.Repli
 		rv.Successor = m.To
 	}
 	in := failover.Input{Durability: rv.Replication.Durability, Now: g.now}
-	in.Standbys = len(g.hosts) == 0 || slices.ContainsFunc(g.hosts, func(node string) bool { return node != rv.Primary })
+	in.Standbys = g.lacksHosts() || slices.ContainsFunc(g.hosts, func(node string) bool { return node != rv.Primary })
 	for _, m := range rv.Members {
 		in.Members = append(in.Members, g.observeCopy(&rv, m.Node))
 	}
@@ -286,10 +292,13 @@ func (p *planner) readyForData(rv *holdfast.ReplicatedVolume) bool {
 	}))
 }
 
+// lacksHosts reports whether the copies must stay as they are, because their successors are not available now.
+func (g *volumeGroup) lacksHosts() bool { return len(g.hosts) == 0 || len(g.hosts) == 1 && g.spareDown }
+
 // leaves reports whether the standby copy on node is to be removed. It stays until all its successors are current.
 func (g *volumeGroup) leaves(rv *holdfast.ReplicatedVolume, node string) bool {
 	replaced := !slices.ContainsFunc(g.hosts, func(host string) bool { return host != rv.Primary && !slices.Contains(rv.Sync, host) })
-	return node != rv.Primary && (gone(g.snap, node) || len(g.hosts) > 0 && !slices.Contains(g.hosts, node) && replaced)
+	return node != rv.Primary && (gone(g.snap, node) || !g.lacksHosts() && !slices.Contains(g.hosts, node) && replaced)
 }
 
 func (g *volumeGroup) changeMembers(rv *holdfast.ReplicatedVolume) {
@@ -385,6 +394,8 @@ func (w *serviceReconciler) awaitsPrimary(spec *holdfast.Spec) bool {
 		}
 		rv := w.snap.ReplicatedVolume(v.Name)
 		switch isNew := v.Replication != nil && w.boundNode(v.Name) == ""; {
+		case isNew && w.newPrimaries[v.Name] != "":
+			w.blocked = obstacle{reason: "waits for volume " + v.Name + ": its copies are being created"}
 		case isNew && rv == nil:
 			w.noCapacity("waits for a node for volume " + v.Name + " that can run all its services")
 		case isNew, rv != nil && w.snap.IsReplicated(v.Name) && (!rv.Open || w.boundNode(v.Name) != rv.Primary):

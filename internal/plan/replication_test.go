@@ -287,3 +287,15 @@ func TestSlowCreationFailsNoDeploy(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyStandbyStaysWhileItsSuccessorIsDead(t *testing.T) {
+	w := newVolumeWorld(t, "a trusted=yes", "b", "c trusted=yes")
+	w.deployCopies(2)
+	w.expect("a", "ab")
+	w.run("hear c dead", "service app constraint=node.labels.trusted==yes")
+	if w.deployCopies(2); !w.snap().ReplicatedVolume("shop_data").Protected {
+		t.Error("writes are acknowledged on one node")
+	}
+	w.run("hear c back", "confirm", "hear c well", "after 1m", "converge")
+	w.expect("a", "ac")
+}
