@@ -143,14 +143,14 @@ func (f *facts) killed(o *Outcome) {
 		o.Lost = "nothing that the server has saved"
 	case f.standbys > 0:
 		o.Lost = "no committed transaction"
-	case f.spec.Kind == holdfast.Stateful && f.replication != nil:
+	case s == nil && f.udp && f.spec.Kind != holdfast.Stateful && f.spec.KindReason != "declared":
+		o.loses("the in-memory state of its UDP clients", "if it has no state, declare x-holdfast: {kind: stateless}")
+	case f.replication != nil:
 		o.Lost = cmp.Or(o.Lost, "nothing that was fsynced")
 	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
 		o.loses("its in-memory state", "store data that must survive in a volume")
 	case f.spec.Kind == holdfast.Stateful:
 		o.Lost = cmp.Or(o.Lost, "nothing that is on disk")
-	case s == nil && f.udp && f.spec.KindReason != "declared":
-		o.loses("the in-memory state of its UDP clients", "if it has no state, declare x-holdfast: {kind: stateless}")
 	}
 }
 

@@ -310,6 +310,13 @@ func TestReplicatedVolume(t *testing.T) {
 	if o := outcome(state(healthy), safety.NodeLost); !o.Safe || len(safety.SinglePoints(state(healthy), "shop")) > 0 {
 		t.Errorf("three current copies: %+v", o)
 	}
+	stateless := state(healthy)
+	for _, rel := range stateless.Releases.All("") {
+		rel.Spec.Kind = holdfast.Stateless
+	}
+	if o := outcome(stateless, safety.NodeLost); o.Lost != "nothing that was fsynced" {
+		t.Errorf("a stateless service loses %q", o.Lost)
+	}
 	twoCopies := state(func(v *volume) { v.Voters, v.LastStandby = []string{"b"}, true })
 	for why, snap := range map[string]*store.Snapshot{
 		"already down":            state(func(v *volume) { v.Open = false }),
