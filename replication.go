@@ -46,16 +46,20 @@ type VolumeCopy struct {
 	Partial  bool      `json:"partial,omitempty"`  // a resynchronization has begun and not finished
 	Scrubbed time.Time `json:"scrubbed,omitzero"`  // when all its checksums were last verified
 	Repaired int64     `json:"repaired,omitempty"` // corrupt blocks replaced from another copy in this incarnation
+	// Capacity is roughly how many bytes the copy could take on its disk, including those that it has; 0 if that is unknown.
+	Capacity int64 `json:"capacity,omitempty"`
 
 	Mount VolumeMount `json:"mount,omitzero"`
 }
 
 // VolumeMount is the state of a replicated volume's file system on the primary's node.
 type VolumeMount struct {
-	Mounted bool   `json:"mounted,omitempty"`
-	Used    int64  `json:"used,omitempty"`  // bytes, to within 1% of Size
-	Size    int64  `json:"size,omitempty"`  // bytes that files can use
-	Error   string `json:"error,omitempty"` // one line: why mounting, growing or converting it fails
+	Mounted      bool   `json:"mounted,omitempty"`
+	Used         int64  `json:"used,omitempty"`         // bytes, to within 1% of Size
+	Size         int64  `json:"size,omitempty"`         // bytes that files can use
+	Limited      bool   `json:"limited,omitempty"`      // Size is what the disks of the copies have room for, and less than was deployed
+	InodePercent int    `json:"inodePercent,omitempty"` // in use
+	Error        string `json:"error,omitempty"`        // one line: why mounting, growing or converting it fails
 	// Move is the ID of a move, and Done the phase of it in which the node has done its part.
 	Move string    `json:"move,omitempty"`
 	Done MovePhase `json:"done,omitempty"`

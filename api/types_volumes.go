@@ -34,12 +34,13 @@ type VolumeInfo struct {
 // VolumeReplication is the state of a replicated volume. Nodes are given by name.
 type VolumeReplication struct {
 	holdfast.Replication
-	Writable  bool            `json:"writable"`
-	Protected bool            `json:"protected" doc:"Each synced write is on two nodes, and a failover would succeed now"`
-	Reason    string          `json:"reason,omitempty" doc:"Why it is not writable or not protected"`
-	UsedBytes int64           `json:"usedBytes"`
-	Copies    []MemberSummary `json:"copies" doc:"Their lag is the data that is left to resynchronize"`
-	Problems  []Problem       `json:"problems,omitempty"`
+	Writable    bool            `json:"writable"`
+	Protected   bool            `json:"protected" doc:"Each synced write is on two nodes, and a failover would succeed now"`
+	Reason      string          `json:"reason,omitempty" doc:"Why it is not writable or not protected"`
+	UsedBytes   int64           `json:"usedBytes"`
+	UsableBytes int64           `json:"usableBytes" doc:"What files can use in all. It is less than the size if the disks of the copies lack room"`
+	Copies      []MemberSummary `json:"copies" doc:"Their lag is the data that is left to resynchronize"`
+	Problems    []Problem       `json:"problems,omitempty"`
 }
 
 // VolumeSnapshot is a point-in-time copy of a volume.

@@ -19,10 +19,14 @@ func ViewReplication(snap *store.Snapshot, volume string) *api.VolumeReplication
 		return nil
 	}
 	primary := snap.CopyOn(rv, rv.Primary)
-	out := &api.VolumeReplication{Replication: rv.Replication, UsedBytes: primary.Mount.Used, Copies: []api.MemberSummary{}, Problems: volumeProblems(snap, rv)}
+	out := &api.VolumeReplication{Replication: rv.Replication, Copies: []api.MemberSummary{}, Problems: volumeProblems(snap, rv)}
+	out.UsedBytes, out.UsableBytes = primary.Mount.Used, cmp.Or(primary.Mount.Size, rv.Replication.Size)
 	switch {
 	case !snap.IsReplicated(volume):
 		out.Writable, out.Reason = true, "it is not converted yet"
+		if why := alert.ConversionFailure(snap, volume); why != "" {
+			out.Reason = "its conversion has failed, and is repeated: " + why
+		}
 	case !rv.Open:
 		out.Reason = rv.Reason
 	case !rv.Alone.IsZero():

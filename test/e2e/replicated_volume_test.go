@@ -221,6 +221,9 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	})
 	netlab.PowerOn(standby)
 	l.awaitSafe(true)
+	standby.Output("rm", "-r", filepath.Dir(imagesOn(standby)[1])) // of the idle volume
+	l.becomes("a deleted copy is rebuilt", "2", func() (string, error) { return fmt.Sprint(len(imagesOn(standby))), nil })
+	l.awaitSafe(true)
 
 	home.Output("sh", "-c", "echo unflushed >$0", volumePath(home, "extra", "file"))
 	l.Eventually(20*time.Second, "a new file is written out before the kernel's 30 s", func() error {
@@ -264,6 +267,50 @@ func TestReplicatedVolumeUpkeep(t *testing.T) {
 	l.run("down")
 	l.run("up")
 	l.during("down and up", home, func() {})
+	l.run("down", "--volumes")
+	l.awaitNoCopies()
+}
+
+func TestVolumeFillsNoDisk(t *testing.T) {
+	variantOf(t, TestReplicatedVolume)
+	t.Parallel()
+	l := newVolumeLab(t, "x-holdfast: {replicas: 3}")
+	l.awaitSafe(true)
+	home, replica := l.home(), l.waitReady("notes", 1)[0].ID
+	large := volumePath(home, "extra", "large")
+	if out, _ := home.Command("timeout", "120", "sh", "-c", "yes >$0", large).CombinedOutput(); !strings.Contains(string(out), "No space left") {
+		t.Fatalf("the writer got %q", out)
+	}
+	home.Output("sync", large)
+	l.Eventually(time.Minute, "an alert names the disks", func() error {
+		if out := l.Try(l.dir, "alerts").Out; !strings.Contains(out, "free disk space on the nodes of its copies") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	l.awaitSafe(true)
+	home.Output("rm", large)
+	l.during("removal of the file", home, func() {})
+	if now := l.waitReady("notes", 1)[0].ID; now != replica {
+		t.Errorf("replica %s is now %s", replica, now)
+	}
+
+	small := l.after(home) // one smaller disk must neither limit the volume nor fill up
+	small.Output("sh", "-c", "fallocate -l $(($(df --output=avail -k $0 | tail -1) - 100000))k $0/other", small.DataDir())
+	l.during("a file that one disk has no room for", small, func() {
+		l.Eventually(time.Minute, "the file is written", func() error {
+			return home.Command("sh", "-c", "yes | head -c 150m >$0 && sync $0", large).Run()
+		})
+		l.Eventually(time.Minute, "the copy has stopped", func() error {
+			if out := l.Try(l.dir, "alerts").Out; !strings.Contains(out, "has a problem: the disk is almost full") {
+				return errors.New(out)
+			}
+			return nil
+		})
+	})
+	small.Output("fallocate", "-l", "5m", filepath.Join(small.DataDir(), "last"))
+	small.FillDisk()
+	l.Node = home
 	l.run("down", "--volumes")
 	l.awaitNoCopies()
 }

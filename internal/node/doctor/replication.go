@@ -8,12 +8,15 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/node/storage"
 )
 
 func checkReplication(context.Context, Config) api.Check {
 	c := api.Check{What: api.ReplicationCheck, Found: "are supported"}
 	if lacking, advice := lacksForReplication("/"); len(lacking) > 0 {
 		c.Found, c.Advice = "need "+strings.Join(lacking, ", "), strings.Join(advice, "; ")
+	} else if !storage.CanGrow() {
+		c.Found += ", but cannot grow without CAP_SYS_RESOURCE"
 	}
 	return c
 }

@@ -75,7 +75,7 @@ func replicatedVolume(s sink, snap *store.Snapshot, rv *holdfast.ReplicatedVolum
 	s.gauge("volume_writable", "1 if the replicated volume has a primary that can write.", number(rv.Open && rv.Alone.IsZero()))
 	s.gauge("volume_protected", "1 if each synced write is on two nodes, so that failover is automatic.", number(snap.IsReplicated(rv.Volume) && rv.CanFailOver()))
 	if primary.Mount.Mounted {
-		s.gauge("volume_size_bytes", "Size of the replicated volume's file system.", float64(primary.Mount.Size))
+		s.gauge("volume_size_bytes", "Space that files can use in the replicated volume.", float64(primary.Mount.Size))
 		s.gauge("volume_used_bytes", "Used space of the replicated volume's file system.", float64(primary.Mount.Used))
 	}
 	for _, m := range rv.Members {

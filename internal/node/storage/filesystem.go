@@ -34,6 +34,8 @@ const (
 	features      = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum"
 	formatOptions = "lazy_itable_init=1,lazy_journal_init=1,nodiscard"
 	mountOptions  = "errors=remount-ro,commit=1,discard,noinit_itable,no_prefetch_block_bitmaps"
+	inodeSize     = 256      // bytes
+	maxJournal    = 64 << 20 // bytes
 )
 
 // superblock is the first block of a device. See the kernel's Documentation/filesystems/ext4/super.rst.
@@ -91,9 +93,9 @@ func mount(ctx context.Context, file, point string, size int64, mayFormat bool) 
 	switch {
 	case err != nil:
 	case super.blank() && mayFormat: // mke2fs writes the superblock last
-		journal := fmt.Sprint("size=", min(64, size>>24))
-		err = run(ctx, "mke2fs", "-q", "-F", "-t", "ext4", "-T", "default", "-b", "4096", "-I", "256", "-m", "0", "-O", features, "-E", formatOptions, "-J", journal,
-			loop.Name(), strconv.FormatInt(size/block.Size, 10))
+		journal := fmt.Sprint("size=", min(maxJournal, size/16)>>20)
+		err = run(ctx, "mke2fs", "-q", "-F", "-t", "ext4", "-T", "default", "-b", "4096", "-I", strconv.Itoa(inodeSize), "-m", "0",
+			"-O", features, "-E", formatOptions, "-J", journal, loop.Name(), strconv.FormatInt(size/block.Size, 10))
 	case super.hasErrors():
 		err = run(ctx, "e2fsck", "-fp", loop.Name())
 	}
@@ -159,9 +161,14 @@ func (fs *fileSystem) dead() bool {
 // mount's flags.
 func (fs *fileSystem) failed() bool { return fs.counts("errors_count") }
 
+// attribute returns the path of a counter or setting of ext4.
+func (fs *fileSystem) attribute(name string) string {
+	return filepath.Join("/sys/fs/ext4", filepath.Base(fs.device), name)
+}
+
 // counts reports whether a counter of ext4 is above zero.
 func (fs *fileSystem) counts(name string) bool {
-	count, err := os.ReadFile(filepath.Join("/sys/fs/ext4", filepath.Base(fs.device), name))
+	count, err := os.ReadFile(fs.attribute(name))
 	return err == nil && string(count) != "0\n"
 }
 
@@ -176,10 +183,10 @@ func (fs *fileSystem) writeOut() {
 	}
 }
 
-func (fs *fileSystem) usage() (used, size int64, err error) {
-	var st unix.Statfs_t
-	err = os.NewSyscallError("statfs", unix.Statfs(fs.point, &st))
-	return int64(st.Blocks-st.Bavail) * block.Size, int64(st.Blocks) * block.Size, err
+// CanGrow reports whether this process has the capability that the growth of a mounted file system needs.
+func CanGrow() bool {
+	has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0)
+	return has == 1
 }
 
 // grow grows the file system to size bytes while it is in use.
@@ -189,6 +196,9 @@ func (fs *fileSystem) grow(ctx context.Context, size int64) error {
 	}
 	super, err := readSuperblock(fs.device)
 	if slack := int64(16 << 20); err == nil && super.size()+slack < size { // ext4 leaves out a last group that is too small
+		if !CanGrow() {
+			return errors.New("it cannot grow, because the agent lacks CAP_SYS_RESOURCE: grant that, or move the volume to a node that has it")
+		}
 		err = run(ctx, "resize2fs", fs.device, strconv.FormatInt(size/block.Size, 10))
 	}
 	if err == nil {

@@ -7,13 +7,13 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/volume/block"
 	"github.com/holdfast/holdfast/internal/volume/fusefile"
 	"github.com/holdfast/holdfast/test/testenv"
@@ -76,7 +76,7 @@ func TestFileSystemRecoversAndDiscards(t *testing.T) {
 	if must(t, syncFS(fs.point)); fs.dead() || fs.failed() {
 		t.Fatal("a new file system is dead or has failed")
 	}
-	must(t, os.WriteFile(filepath.Join("/sys/fs/ext4", filepath.Base(fs.device), "trigger_fs_error"), []byte("test"), 0))
+	must(t, os.WriteFile(fs.attribute("trigger_fs_error"), []byte("test"), 0))
 	eventually(t, "the error is noticed", fs.failed)
 	kill()
 	eventually(t, "the dead server is noticed", fs.dead)
@@ -94,12 +94,12 @@ func TestFileSystemRecoversAndDiscards(t *testing.T) {
 }
 
 func TestFileSystemGrowsWhileMounted(t *testing.T) {
-	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has != 1 {
+	if !CanGrow() {
 		t.Skip("the kernel withholds CAP_SYS_RESOURCE")
 	}
 	fs, _ := mountCopy(t, t.TempDir())
 	must(t, fs.grow(t.Context(), 4<<30))
-	if _, size, err := fs.usage(); err != nil || size < 3<<30 || size > 4<<30 {
-		t.Errorf("it has %d bytes: %v", size, err)
+	if space, err := diskspace.Of(fs.point); err != nil || space.Size < 3<<30 || space.Size > 4<<30 {
+		t.Errorf("it has %d bytes: %v", space.Size, err)
 	}
 }

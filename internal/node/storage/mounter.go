@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
@@ -25,6 +27,7 @@ type situation struct {
 	leads    bool           // the copy accepts writes
 	alone    bool           // it needs a standby and has none
 	exported bool
+	capacity int64 // bytes
 }
 
 // result is what a mounter has achieved for the volume with an ID.
@@ -73,7 +76,7 @@ func (m *Manager) directMounters(ctx context.Context, snap *store.Snapshot) {
 		s := &situation{binding: snap.BindingOn(w.name, m.Node)}
 		if rv := snap.ReplicatedVolume(w.name); rv != nil && rv.Primary == m.Node {
 			c := st.Copies[rv.ID]
-			s.rv, s.exported, s.alone = rv, c.Exported, alone(rv, c.VolumeCopy)
+			s.rv, s.exported, s.alone, s.capacity = rv, c.Exported, alone(rv, c.VolumeCopy), capacity(snap, rv)
 			s.leads = rv.Open && c.Incarnation == rv.Replica && c.State == holdfast.MemberPrimary && !s.alone
 		}
 		if move := snap.MoveOf(w.name); move != nil && move.From == m.Node && move.Kind != holdfast.MoveFiles {
@@ -159,13 +162,29 @@ func (w *mounter) step(ctx context.Context, s *situation) (err error) {
 	if why := w.whyUnusable(s); why != "" {
 		return errors.Join(errors.New(why), w.call(ctx, "/fail/"+s.rv.ID, why, nil))
 	}
-	if s.move != nil && s.move.Kind != holdfast.MoveSwitchover {
+	if err = w.limit(s.capacity); s.move != nil && s.move.Kind != holdfast.MoveSwitchover {
 		return w.convert(ctx, s.move)
 	}
 	if s.leads {
 		w.fs.writeOut()
 	}
-	return w.fs.grow(ctx, s.rv.Replication.Size)
+	return cmp.Or(w.fs.grow(ctx, s.rv.Replication.Size), err)
+}
+
+// limit applies the capacity of the copies, and publishes the usage.
+func (w *mounter) limit(capacity int64) error {
+	limited, limitErr := w.fs.limit(capacity)
+	space, err := diskspace.Of(w.fs.point)
+	if err != nil {
+		return err
+	}
+	far := func(a, b int64) bool { return max(a-b, b-a) > space.Size/100 }
+	if used := space.Size - space.Free; far(used, w.state.Used) || far(space.Size, w.state.Size) {
+		w.state.Used, w.state.Size = used, space.Size
+	}
+	w.state.Limited, w.state.InodePercent = limited, space.InodePercent
+	w.publish()
+	return limitErr
 }
 
 func (w *mounter) unmount() error {
@@ -215,12 +234,9 @@ func (w *mounter) mount(ctx context.Context, s *situation) (err error) {
 	if err != nil {
 		return err
 	}
-	used, size, err := w.fs.usage()
-	if w.state.Mounted = true; size != w.state.Size || max(used-w.state.Used, w.state.Used-used) > size/100 {
-		w.state.Used, w.state.Size = used, size
-	}
+	w.state.Mounted = true
 	w.publish()
-	return err
+	return nil
 }
 
 func (w *mounter) labels(app string) map[string]string {

@@ -196,6 +196,7 @@ func TestReplicatedVolume(t *testing.T) {
 	type state struct {
 		holdfast.ReplicatedVolume
 		primary, standby holdfast.VolumeCopy
+		move             holdfast.Move
 	}
 	for want, change := range map[string]func(*state){
 		"[]": func(*state) {},
@@ -208,15 +209,20 @@ func TestReplicatedVolume(t *testing.T) {
 		"failed over":          func(s *state) { s.FailedOver = now },
 		"not mounted: no loop": func(s *state) { s.primary.Mount.Error = "no loop" },
 		"81% full":             func(s *state) { s.primary.Mount = holdfast.VolumeMount{Used: 81, Size: 100} },
-		"problem: corrupt":     func(s *state) { s.standby.Warning = "corrupt" },
-		"1 of the 3 copies":    func(s *state) { s.standby.State = holdfast.MemberCatchingUp },
+		"free disk space":      func(s *state) { s.primary.Mount = holdfast.VolumeMount{Used: 81, Size: 100, Limited: true} },
+		"81% of its inodes":    func(s *state) { s.primary.Mount.InodePercent = 81 },
+		"has failed: no space": func(s *state) {
+			s.move = holdfast.Move{Kind: holdfast.MoveToReplicated, Volumes: []string{"v"}, Phase: holdfast.MoveFailed, Reason: "no space", Ended: now}
+		},
+		"problem: corrupt":  func(s *state) { s.standby.Warning = "corrupt" },
+		"1 of the 3 copies": func(s *state) { s.standby.State = holdfast.MemberCatchingUp },
 	} {
 		s := state{primary: holdfast.VolumeCopy{Volume: "v", Node: "1"}, standby: holdfast.VolumeCopy{Volume: "v", Node: "2"}}
 		s.Database = holdfast.Database{Volume: "v", Primary: "1", Open: true, Protected: true, Members: []holdfast.DatabaseMember{{Node: "1"}, {Node: "2"}}}
 		s.Replication.Replicas, s.standby.State = 3, holdfast.MemberStandby
 		change(&s)
-		snap := store.NewSnapshot(1, &s.ReplicatedVolume, &s.primary, &s.standby,
-			&holdfast.Node{ID: "1"}, &holdfast.Node{ID: "2"}, &holdfast.VolumeBinding{Volume: "v", Node: "1", Replicated: true})
+		snap := store.NewSnapshot(1, &s.ReplicatedVolume, &s.primary, &s.standby, &s.move,
+			&holdfast.Node{ID: "1"}, &holdfast.Node{ID: "2"}, &holdfast.VolumeBinding{Volume: "v", Node: "1", Replicated: s.move.Ended.IsZero()})
 		if got := fmt.Sprint(Firing(snap, now)); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)
 		}

@@ -2,6 +2,7 @@ package alert
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast"
@@ -10,6 +11,7 @@ import (
 
 const (
 	seeVolumes  = "see `holdfast volume ls`"
+	raiseSize   = "raise its x-holdfast.size, and run `holdfast up`"
 	fullPercent = 80
 )
 
@@ -33,9 +35,13 @@ func OfVolume(snap *store.Snapshot, rv *holdfast.ReplicatedVolume) []holdfast.Al
 	mount := snap.CopyOn(rv, rv.Primary).Mount
 	if snap.IsReplicated(rv.Volume) { // until then, its services use a local directory
 		f.protection(a, rv, mount)
+	} else if why := ConversionFailure(snap, rv.Volume); why != "" {
+		f.add(a, VolumeUnprotected, warning, "if it lacks space, "+moreRoom(mount), "volume %s is not replicated, because its conversion has failed: %s", rv.Volume, why)
 	}
 	if mount.Size > 0 && mount.Used*100 > mount.Size*fullPercent {
-		f.add(a, VolumeNearlyFull, warning, "raise its x-holdfast.size, and run `holdfast up`", "volume %s is %d%% full", rv.Volume, mount.Used*100/mount.Size)
+		f.add(a, VolumeNearlyFull, warning, moreRoom(mount), "volume %s is %d%% full", rv.Volume, mount.Used*100/mount.Size)
+	} else if mount.InodePercent > fullPercent {
+		f.add(a, VolumeNearlyFull, warning, raiseSize, "volume %s has used %d%% of its inodes", rv.Volume, mount.InodePercent)
 	}
 	for _, m := range rv.Members {
 		c := snap.CopyOn(rv, m.Node)
@@ -48,6 +54,27 @@ func OfVolume(snap *store.Snapshot, rv *holdfast.ReplicatedVolume) []holdfast.Al
 		}
 	}
 	return f.found
+}
+
+func moreRoom(mount holdfast.VolumeMount) string {
+	if mount.Limited {
+		return "free disk space on the nodes of its copies, which limits its size"
+	}
+	return raiseSize
+}
+
+// ConversionFailure returns why the last attempt to convert a local volume has failed, or "".
+func ConversionFailure(snap *store.Snapshot, volume string) string {
+	last := new(holdfast.Move)
+	for _, m := range snap.Moves.All("") {
+		if m.Kind == holdfast.MoveToReplicated && slices.Contains(m.Volumes, volume) && m.Ended.After(last.Ended) {
+			last = m
+		}
+	}
+	if last.Phase != holdfast.MoveFailed {
+		return ""
+	}
+	return last.Reason
 }
 
 func (f *finder) alive(node string) bool {

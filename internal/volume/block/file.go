@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
@@ -36,6 +37,9 @@ func Dir(dir string) func(name string) (File, error) {
 		if err := errors.Join(durable.SyncDir(dir), durable.SyncDir(parent), durable.SyncDir(filepath.Dir(parent))); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
+		if name == "image" {
+			return imageFile{diskFile{f}}, nil
+		}
 		return diskFile{f}, nil
 	}
 }
@@ -56,15 +60,6 @@ func (f diskFile) call(op string, do func(fd int) error) error {
 	return nil
 }
 
-// WriteAt starts the writeback of large writes, so that no flush has much to do.
-func (f diskFile) WriteAt(p []byte, offset int64) (int, error) {
-	n, err := f.File.WriteAt(p, offset)
-	if err == nil && n >= 256<<10 {
-		err = f.call("write back", func(fd int) error { return unix.SyncFileRange(fd, offset, int64(n), unix.SYNC_FILE_RANGE_WRITE) })
-	}
-	return n, err
-}
-
 func (f diskFile) Sync() error { return f.call("sync", unix.Fdatasync) }
 
 func (f diskFile) Punch(offset, length int64) error {
@@ -82,6 +77,39 @@ func (f diskFile) Grow(size int64) error {
 
 func (f diskFile) Evict() {
 	_ = f.call("evict", func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) }) // it is only advice
+}
+
+// imageFile is the file that has the data.
+type imageFile struct{ diskFile }
+
+// largeWrite is the least size of a write that counts as bulk data, in bytes.
+const largeWrite = 256 << 10
+
+var errAlmostFull = errors.New("the disk is almost full")
+
+// WriteAt starts the writeback of large writes, so that no flush has much to do.
+func (f imageFile) WriteAt(p []byte, offset int64) (int, error) {
+	if err := f.checkRoom(offset, int64(len(p))); err != nil {
+		return 0, err
+	}
+	n, err := f.File.WriteAt(p, offset)
+	if err == nil && n >= largeWrite {
+		err = f.call("write back", func(fd int) error { return unix.SyncFileRange(fd, offset, int64(n), unix.SYNC_FILE_RANGE_WRITE) })
+	}
+	return n, err
+}
+
+// checkRoom leaves the last of the disk's reserve to the cluster state. Small writes get more of it, so that files can still be deleted.
+// It also fails if the image was deleted.
+func (f imageFile) checkRoom(offset, length int64) error {
+	disk, err := diskspace.Of(f.Name())
+	if err != nil || disk.Free >= disk.Reserve()/2 || length < largeWrite && disk.Free >= disk.Reserve()/4 {
+		return err
+	}
+	if hole, err := f.Seek(offset, unix.SEEK_HOLE); err != nil || hole < offset+length {
+		return errAlmostFull
+	}
+	return nil
 }
 
 // readSparse fills p from f, with zeros past its end.
