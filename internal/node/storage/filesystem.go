@@ -29,11 +29,11 @@ type fileSystem struct {
 
 // A new device reads as zeros, so nothing has to initialize the inode tables or the journal. The features are listed because every
 // node's kernel and e2fsck must know them. The journal commits every second, because SQLite by default ends a transaction with an
-// unlink that it does not sync.
+// unlink that it does not sync. dioread_lock spares each new file a second journal update.
 const (
 	features      = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum"
 	formatOptions = "lazy_itable_init=1,lazy_journal_init=1,nodiscard"
-	mountOptions  = "errors=remount-ro,commit=1,discard,noinit_itable,no_prefetch_block_bitmaps"
+	mountOptions  = "errors=remount-ro,commit=1,discard,noinit_itable,no_prefetch_block_bitmaps,dioread_lock"
 	inodeSize     = 256      // bytes
 	maxJournal    = 64 << 20 // bytes
 )

@@ -82,12 +82,15 @@ func (f diskFile) Evict() {
 // imageFile is the file that has the data.
 type imageFile struct{ diskFile }
 
-// largeWrite is the least size of a write that counts as bulk data, in bytes.
-const largeWrite = 256 << 10
+const (
+	largeWrite = 256 << 10 // the least size of a write that counts as bulk data, in bytes
+	evictEvery = 8 << 20   // bytes of bulk data
+)
 
 var errAlmostFull = errors.New("the disk is almost full")
 
-// WriteAt starts the writeback of large writes, so that no flush has much to do.
+// WriteAt starts the writeback of large writes, so that no flush has much to do. It then keeps them from piling up in the page cache:
+// the file system caches them on the primary, and nothing reads them on a standby.
 func (f imageFile) WriteAt(p []byte, offset int64) (int, error) {
 	if err := f.checkRoom(offset, int64(len(p))); err != nil {
 		return 0, err
@@ -95,6 +98,9 @@ func (f imageFile) WriteAt(p []byte, offset int64) (int, error) {
 	n, err := f.File.WriteAt(p, offset)
 	if err == nil && n >= largeWrite {
 		err = f.call("write back", func(fd int) error { return unix.SyncFileRange(fd, offset, int64(n), unix.SYNC_FILE_RANGE_WRITE) })
+		if offset/evictEvery != (offset+int64(n))/evictEvery {
+			f.Evict()
+		}
 	}
 	return n, err
 }
