@@ -169,10 +169,14 @@ func (g *volumeGroup) chooseHosts() {
 		nodes = append(nodes, n)
 	}
 	zone := func(n *holdfast.Node) string { return place.Domain(n, g.nodeStatus(n.ID), &holdfast.Spec{}) }
+	diskLow := func(n *holdfast.Node) bool {
+		h, ok := g.snap.Health.Get(n.ID)
+		return ok && h.DiskLow && rank[n.ID] == 0
+	}
 	for len(g.hosts) < count && len(nodes) > 0 {
 		best := slices.MinFunc(nodes, func(a, b *holdfast.Node) int {
 			return cmp.Or(rank[a.ID]-rank[b.ID], place.FalseFirst(g.nodeStatus(a.ID).Dead(), g.nodeStatus(b.ID).Dead()),
-				zones[zone(a)]-zones[zone(b)], copies[a.ID]-copies[b.ID])
+				place.FalseFirst(diskLow(a), diskLow(b)), zones[zone(a)]-zones[zone(b)], copies[a.ID]-copies[b.ID])
 		})
 		zones[zone(best)]++
 		g.hosts, nodes = append(g.hosts, best.ID), slices.DeleteFunc(nodes, func(n *holdfast.Node) bool { return n == best })
@@ -261,7 +265,7 @@ func (g *volumeGroup) advance(rv holdfast.ReplicatedVolume, want *holdfast.Repli
 		rv.Successor = m.To
 	}
 	in := failover.Input{Durability: rv.Replication.Durability, Now: g.now}
-	in.Standbys = g.lacksHosts() || slices.ContainsFunc(g.hosts, func(node string) bool { return node != rv.Primary })
+	in.Standbys = g.lacksHosts(&rv) || slices.ContainsFunc(g.hosts, func(node string) bool { return node != rv.Primary })
 	for _, m := range rv.Members {
 		in.Members = append(in.Members, g.observeCopy(&rv, m.Node))
 	}
@@ -293,12 +297,15 @@ func (p *planner) readyForData(rv *holdfast.ReplicatedVolume) bool {
 }
 
 // lacksHosts reports whether the copies must stay as they are, because their successors are not available now.
-func (g *volumeGroup) lacksHosts() bool { return len(g.hosts) == 0 || len(g.hosts) == 1 && g.spareDown }
+func (g *volumeGroup) lacksHosts(rv *holdfast.ReplicatedVolume) bool {
+	return len(g.hosts) == 0 || len(g.hosts) == 1 && g.spareDown &&
+		slices.ContainsFunc(rv.Members, func(m holdfast.DatabaseMember) bool { return m.Node != rv.Primary && !gone(g.snap, m.Node) })
+}
 
 // leaves reports whether the standby copy on node is to be removed. It stays until all its successors are current.
 func (g *volumeGroup) leaves(rv *holdfast.ReplicatedVolume, node string) bool {
 	replaced := !slices.ContainsFunc(g.hosts, func(host string) bool { return host != rv.Primary && !slices.Contains(rv.Sync, host) })
-	return node != rv.Primary && (gone(g.snap, node) || !g.lacksHosts() && !slices.Contains(g.hosts, node) && replaced)
+	return node != rv.Primary && (gone(g.snap, node) || !g.lacksHosts(rv) && !slices.Contains(g.hosts, node) && replaced)
 }
 
 func (g *volumeGroup) changeMembers(rv *holdfast.ReplicatedVolume) {
@@ -320,12 +327,20 @@ func (g *volumeGroup) changeMembers(rv *holdfast.ReplicatedVolume) {
 	}
 }
 
+// diskFull reports whether other data has left no room for a copy on node. A volume alone never gets that far.
+func (g *volumeGroup) diskFull(node string) bool {
+	return slices.ContainsFunc(g.volumes, func(volume string) bool {
+		rv := g.snap.ReplicatedVolume(volume)
+		return rv != nil && g.snap.CopyOn(rv, node).Capacity > 0 && g.snap.CopyOn(rv, node).Capacity < g.snap.CopyOn(rv, rv.Primary).Mount.Used
+	})
+}
+
 // trackFailures updates rv.Failing.
 func (g *volumeGroup) trackFailures(rv *holdfast.ReplicatedVolume) {
 	failing := map[string]time.Time{}
 	for _, m := range rv.Members {
 		c, since := g.snap.CopyOn(rv, m.Node), rv.Failing[m.Node]
-		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive
+		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive || g.diskFull(m.Node)
 		if m.Node != rv.Primary && (fails || !since.IsZero() && c.State != holdfast.MemberStandby) {
 			failing[m.Node] = cmp.Or(since, g.now)
 		}

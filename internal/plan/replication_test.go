@@ -299,3 +299,27 @@ func TestOnlyStandbyStaysWhileItsSuccessorIsDead(t *testing.T) {
 	w.run("hear c back", "confirm", "hear c well", "after 1m", "converge")
 	w.expect("a", "ac")
 }
+
+func TestCopyLeavesADiskThatOthersHaveFilled(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c", "d")
+	w.deployCopies(2)
+	w.put(&holdfast.NodeHealth{Node: "c", DiskLow: true})
+	w.tamper = func(c *holdfast.VolumeCopy) {
+		if c.Capacity, c.Mount.Used = 100, 50; c.Node == "a" {
+			c.Capacity = 49
+		}
+	}
+	w.run("after 0s", "converge", "converge")
+	w.expect("b", "ab")
+	w.run("after 11m")
+	w.expect("b", "bd")
+}
+
+func TestRemovingTheOnlyStandbyUnblocksWrites(t *testing.T) {
+	w := newVolumeWorld(t, "a", "b", "c")
+	w.deployCopies(2)
+	w.run("degrade c minor", "hear b dead", "remove b", "after 1m")
+	if rv := w.snap().ReplicatedVolume("shop_data"); len(rv.Sync) > 0 {
+		t.Errorf("writes wait for %v", rv.Sync)
+	}
+}
