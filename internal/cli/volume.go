@@ -178,7 +178,7 @@ func replicationRow(name string, r *api.VolumeReplication) []string {
 	if !r.Protected {
 		protected = "no: " + r.Reason
 	}
-	return []string{name, size(r.UsedBytes) + " of " + size(r.UsableBytes), strings.Join(copies, ", "), protected}
+	return []string{name, size(r.UsedBytes) + " of " + size(cmp.Or(r.UsableBytes, r.Size)), strings.Join(copies, ", "), protected}
 }
 
 func newestSnapshot(v *api.VolumeInfo) time.Time {

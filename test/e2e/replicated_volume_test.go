@@ -296,6 +296,9 @@ func TestVolumeFillsNoDisk(t *testing.T) {
 	}
 
 	small := l.after(home) // one smaller disk must neither limit the volume nor fill up
+	l.Eventually(time.Minute, "the copy has shrunk", func() error {
+		return small.Command("sh", "-c", "test $(du -m $0 | cut -f1) -lt 80", imagesOn(small)[1]).Run()
+	})
 	small.Output("sh", "-c", "fallocate -l $(($(df --output=avail -k $0 | tail -1) - 100000))k $0/other", small.DataDir())
 	l.during("a file that one disk has no room for", small, func() {
 		l.Eventually(time.Minute, "the file is written", func() error {
@@ -309,6 +312,10 @@ func TestVolumeFillsNoDisk(t *testing.T) {
 		})
 	})
 	small.Output("fallocate", "-l", "5m", filepath.Join(small.DataDir(), "last"))
+	home.Output("rm", large)
+	l.checkCopies()
+
+	home.Output("sh", "-c", "yes | head -c 20m >$0 && sync $0", large)
 	small.FillDisk()
 	l.Node = home
 	l.run("down", "--volumes")

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -49,20 +50,21 @@ func (m *Manager) measureCopies(ctx context.Context, st *status) {
 	}
 }
 
-// capacity returns how many bytes enough current copies could hold for flushes to return.
+// capacity returns how many bytes enough copies could hold for flushes to return. A complete copy counts while its node restarts.
 func capacity(snap *store.Snapshot, rv *holdfast.ReplicatedVolume) int64 {
-	var all []int64
-	for _, node := range append([]string{rv.Primary}, rv.Sync...) {
-		if c := snap.CopyOn(rv, node).Capacity; c > 0 {
-			all = append(all, c)
-		} else {
-			all = append(all, math.MaxInt64) // not measured yet
+	of := func(node string) int64 { return cmp.Or(snap.CopyOn(rv, node).Capacity, math.MaxInt64) } // or it is not measured yet
+	all := []int64{of(rv.Primary)}
+	for _, m := range rv.Members {
+		if m.Node != rv.Primary && rv.Protected && snap.CopyOn(rv, m.Node).Position.Timeline > 0 {
+			all = append(all, of(m.Node))
 		}
 	}
-	if slices.Sort(all); len(all) == 1 || rv.Replication.Durability == holdfast.DurabilityPreferred {
-		return all[len(all)-1]
+	needed := 2
+	if rv.Replication.Durability == holdfast.DurabilityPreferred {
+		needed = 1
 	}
-	return all[len(all)-2]
+	slices.Sort(all)
+	return all[max(0, len(all)-needed)]
 }
 
 // defaultReserve is the most blocks that ext4 reserves by itself.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -13,21 +14,26 @@ import (
 )
 
 func TestCapacityIsThatOfTheCopiesThatAFlushNeeds(t *testing.T) {
-	snap := store.NewSnapshot(1, &holdfast.VolumeCopy{Node: "a", Capacity: 20}, &holdfast.VolumeCopy{Node: "full", Capacity: 1}, &holdfast.VolumeCopy{Node: "large", Capacity: 30})
+	complete := holdfast.MemberStatus{Position: holdfast.DatabasePosition{Timeline: 1}}
+	snap := store.NewSnapshot(1, &holdfast.VolumeCopy{Node: "medium", Capacity: 20, MemberStatus: complete}, &holdfast.VolumeCopy{Node: "cloning", Capacity: 2},
+		&holdfast.VolumeCopy{Node: "full", Capacity: 1, MemberStatus: complete}, &holdfast.VolumeCopy{Node: "large", Capacity: 30, MemberStatus: complete})
 	for _, c := range []struct {
-		primary    string
-		sync       []string
+		members    string // the primary first
 		durability holdfast.DatabaseDurability
 		want       int64
 	}{
-		{"a", nil, "", 20},
-		{"a", []string{"full", "large"}, "", 20},
-		{"full", []string{"a", "large"}, "", 20},
-		{"a", []string{"full"}, "", 1},
-		{"a", []string{"full"}, holdfast.DurabilityPreferred, 20},
-		{"new", nil, "", math.MaxInt64},
+		{"medium cloning", "", 20},
+		{"medium full large", "", 20},
+		{"full medium large", "", 20},
+		{"medium full", "", 1},
+		{"medium full", holdfast.DurabilityPreferred, 20},
+		{"new", "", math.MaxInt64},
 	} {
-		rv := &holdfast.ReplicatedVolume{Database: holdfast.Database{Primary: c.primary, Sync: c.sync}, Replication: holdfast.Replication{Durability: c.durability}}
+		rv := &holdfast.ReplicatedVolume{Replication: holdfast.Replication{Durability: c.durability}}
+		for node := range strings.FieldsSeq(c.members) {
+			rv.Members = append(rv.Members, holdfast.DatabaseMember{Node: node})
+		}
+		rv.Primary, rv.Protected = rv.Members[0].Node, true
 		if got := capacity(snap, rv); got != c.want {
 			t.Errorf("%+v: got %d", c, got)
 		}

@@ -38,7 +38,7 @@ func Dir(dir string) func(name string) (File, error) {
 			return nil, errors.Join(err, f.Close())
 		}
 		if name == "image" {
-			return imageFile{diskFile{f}}, nil
+			return newImageFile(f), nil
 		}
 		return diskFile{f}, nil
 	}
@@ -80,7 +80,20 @@ func (f diskFile) Evict() {
 }
 
 // imageFile is the file that has the data.
-type imageFile struct{ diskFile }
+type imageFile struct {
+	diskFile
+	keepFree int64 // bytes of the disk that it leaves to the cluster state
+}
+
+// newImageFile leaves half of the disk's reserve. A copy that has stopped there gets another quarter, so that it can be
+// resynchronized and files can be deleted.
+func newImageFile(f *os.File) imageFile {
+	disk, _ := diskspace.Of(f.Name()) // each write reports the error
+	if keep := disk.Reserve() / 2; disk.Free >= keep {
+		return imageFile{diskFile{f}, keep}
+	}
+	return imageFile{diskFile{f}, disk.Reserve() / 4}
+}
 
 const (
 	largeWrite = 256 << 10 // the least size of a write that counts as bulk data, in bytes
@@ -105,11 +118,9 @@ func (f imageFile) WriteAt(p []byte, offset int64) (int, error) {
 	return n, err
 }
 
-// checkRoom leaves the last of the disk's reserve to the cluster state. Small writes get more of it, so that files can still be deleted.
-// It also fails if the image was deleted.
+// checkRoom fails if a write would allocate space that must stay free, or if the image was deleted.
 func (f imageFile) checkRoom(offset, length int64) error {
-	disk, err := diskspace.Of(f.Name())
-	if err != nil || disk.Free >= disk.Reserve()/2 || length < largeWrite && disk.Free >= disk.Reserve()/4 {
+	if disk, err := diskspace.Of(f.Name()); err != nil || disk.Free >= f.keepFree {
 		return err
 	}
 	if hole, err := f.Seek(offset, unix.SEEK_HOLE); err != nil || hole < offset+length {

@@ -126,9 +126,11 @@ func (p *Primary) attach(s *standby, reply message) (regions []int64, err error)
 	if err != nil {
 		return nil, m.checkLocked(err)
 	}
-	for region := range max(count(own), count(reply.body())) {
-		if entry(own, region) != entry(reply.body(), region) {
-			regions = append(regions, region)
+	for _, frees := range []bool{true, false} { // first those that free space, in case its disk is full
+		for region := range max(count(own), count(reply.body())) {
+			if digest := entry(own, region); digest != entry(reply.body(), region) && (digest == empty) == frees {
+				regions = append(regions, region)
+			}
 		}
 	}
 	if p.standbys[s.node], s.regionsLeft = s, int64(len(regions)); len(regions) > 0 {
