@@ -205,7 +205,7 @@ chaos: setup-test build ## hit three nodes with 100 random faults, one after the
 overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
 
-test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot and purge; MACHINES=trixie for one
+test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot, purge and fail over; MACHINES=trixie for one
 	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES) -deb $$(ls $(CURDIR)/dist/*_amd64.deb)
 
 bench: setup-test build ## compare with Docker, nginx and Redis, and update docs/design/benchmarks.md; takes about ten minutes

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,6 +66,60 @@ func TestStockMachines(t *testing.T) {
 				if !ok && i == 0 {
 					t.FailNow() // the later steps depend on this one
 				}
+			}
+		})
+	}
+}
+
+// A replicated volume grows, and survives a power cut, a killed storage process and a reboot on each release.
+func TestStockMachinesFailOver(t *testing.T) {
+	if *releases == "" {
+		t.Skip("it takes long: make test-machines")
+	}
+	suites := strings.Split(*releases, ",")
+	machines := netlab.BootMachines(t, slices.Repeat(suites, 3)[:3]...)
+	l := &volumeLab{segment: &netlab.Segment{}, server: "notes"}
+	for i, m := range machines {
+		stock{app: app{Node: m.Node}, t: t}.copyTo("/usr/local/bin/holdfast", netlab.Binary(t))
+		install := []string{"agent", "install", "--node", m.Name, "--advertise", m.IP, "--lease", "15s"} // emulated machines stall
+		if i > 0 {
+			install = append(install, joinFlags(t, machines[0].Node)...)
+		}
+		m.Output("holdfast", install...)
+		l.segment.Nodes = append(l.segment.Nodes, m.Node)
+	}
+	expectMembers(t, machines[0].Node, 3)
+	l.app = deploy(t, machines[0].Node, twoVolumeApp(t, threeCopies))
+	l.awaitSafe(true)
+
+	const data = "/var/lib/holdfast/volumes/shop_data/_data"
+	replica := l.waitReady("notes", 1)[0].ID
+	l.during("growth", l.home(), func() {
+		l.write(twoVolumeApp(t, strings.Replace(threeCopies, "1g", "3g", 1)))
+		l.run("up")
+		l.Eventually(time.Minute, "the file system has grown", func() error {
+			return l.home().Command("sh", "-c", "fallocate -l 2g $0/large && rm $0/large", data).Run()
+		})
+	})
+	if now := l.waitReady("notes", 1)[0].ID; now != replica {
+		t.Errorf("growth has replaced replica %s", replica)
+	}
+	for _, m := range machines[:min(len(suites), 3)] {
+		moveTo := func() {
+			if l.awaitSafe(true); l.home() != m.Node {
+				l.run("volume", "move", "shop_data", "--to", m.Name)
+				l.awaitSafe(true)
+			}
+		}
+		moveTo()
+		l.during("power cut of "+m.Name, m.Node, m.PowerOff)
+		m.PowerOn()
+		moveTo()
+		l.during("killed storage process on "+m.Name, m.Node, func() { m.Output("pkill", "-KILL", "-f", "^[^ ]* storage --") })
+		moveTo()
+		l.during("reboot of "+m.Name, m.Node, func() {
+			if down := m.Reboot(); strings.Contains(down, "Sending SIGKILL to PID") {
+				t.Errorf("something had to be killed:\n%s", down)
 			}
 		})
 	}

@@ -1,6 +1,7 @@
 package netlab
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"crypto/sha256"
@@ -20,7 +21,7 @@ import (
 
 // Machine is a node that runs stock Debian in QEMU, with its own kernel, systemd, AppArmor and
 // firewalls. It starts without an agent. The Node methods that query the agent, run commands and
-// dial work as usual. Those that start, stop or cut do not, because systemd manages the machine.
+// dial work as usual. Those that start or stop the agent do not, because systemd manages it.
 type Machine struct {
 	*Node
 	dir   string // holds its disk, kernel and key
@@ -29,6 +30,7 @@ type Machine struct {
 	// ClusterPort is forwarded from the same port on the host's loopback address, as by a cloud provider's NAT.
 	ClusterPort string
 	Web         string // host URL that reaches its port 80 as an external client
+	IP          string // its address among the machines of BootMachines
 }
 
 // emulated is the slowdown of a machine without hardware virtualization.
@@ -37,6 +39,24 @@ const emulated = 10
 // BootMachine boots a new machine with the given Debian release. The first call builds the disk
 // image, which takes minutes.
 func BootMachine(t TB, suite string) *Machine {
+	t.Helper()
+	return bootMachine(t, suite)
+}
+
+// BootMachines boots a machine for each release, named n1, n2 and so on, and connects their second interfaces.
+func BootMachines(t TB, suites ...string) (all []*Machine) {
+	t.Helper()
+	group := "socket,model=virtio,localaddr=127.0.0.1,mcast=239.0.0.1:" + freePort(t) // on the host's loopback interface
+	for i, suite := range suites {
+		m := bootMachine(t, suite, "-nic", fmt.Sprintf("%s,mac=02:00:00:00:00:%02x", group, i+1))
+		m.Name, m.IP = fmt.Sprint("n", i+1), fmt.Sprint("192.168.77.", i+1)
+		m.Output("sh", "-ec", `printf 'auto eth1\niface eth1 inet static\n address %s/24\n' $0 >>/etc/network/interfaces; ifup eth1`, m.IP)
+		all = append(all, m)
+	}
+	return all
+}
+
+func bootMachine(t TB, suite string, options ...string) *Machine {
 	t.Helper()
 	run, err := os.MkdirTemp("", "hf")
 	if err != nil {
@@ -54,7 +74,8 @@ func BootMachine(t TB, suite string) *Machine {
 		"-kernel", m.file("kernel"), "-initrd", m.file("initrd"), "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0",
 		"-drive", "file="+m.file("disk")+",format=raw,if=virtio,snapshot=on,cache=unsafe", "-device", "virtio-rng-pci", // what it writes is thrown away
 		"-nic", "user,model=virtio,hostfwd=tcp:127.0.0.1:"+m.port+"-:22,hostfwd=tcp:127.0.0.1:"+web+"-:80,hostfwd=tcp:127.0.0.1:"+m.ClusterPort+"-:"+m.ClusterPort,
-		"-display", "none", "-monitor", "none", "-serial", "file:"+filepath.Join(run, "console"))
+		"-display", "none", "-monitor", "unix:"+filepath.Join(run, "monitor")+",server,nowait", "-serial", "file:"+filepath.Join(run, "console"))
+	qemu.Args = append(qemu.Args, options...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var complaint bytes.Buffer
 	qemu.Stderr = &complaint
@@ -215,4 +236,38 @@ func (m *Machine) Reboot() string {
 		m.T.Errorf("%s has not rebooted", m.Name)
 	}
 	return down
+}
+
+// PowerOff halts the machine at once. It loses its memory, but not what its disk has cached.
+func (m *Machine) PowerOff() {
+	m.T.Helper()
+	m.monitor("stop")
+	m.master("", "-O", "exit").Run() //nolint:errcheck // the connection may have ended
+}
+
+// PowerOn boots the machine after PowerOff, and waits until it is up.
+func (m *Machine) PowerOn() {
+	m.T.Helper()
+	m.monitor("system_reset")
+	m.monitor("cont")
+	m.connect()
+}
+
+// monitor runs a command of QEMU's monitor.
+func (m *Machine) monitor(command string) {
+	m.T.Helper()
+	conn, err := net.Dial("unix", filepath.Join(m.run, "monitor"))
+	if err == nil {
+		defer conn.Close()
+		_, err = fmt.Fprintln(conn, command)
+	}
+	for in, prompts := bufio.NewReader(conn), 0; err == nil && prompts < 2; {
+		var text string
+		if text, err = in.ReadString(')'); strings.HasSuffix(text, "(qemu)") {
+			prompts++
+		}
+	}
+	if err != nil {
+		m.T.Fatalf("%s %s: %v", command, m.Name, err)
+	}
 }
