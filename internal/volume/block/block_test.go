@@ -264,18 +264,6 @@ func TestSilentStandbyIsLeftBehindAndGetsOnlyTheChanges(t *testing.T) {
 	})
 }
 
-func TestSequentialWritesRarelySyncTheIndex(t *testing.T) {
-	const regions = 64
-	disk := &labDisk{files: map[string]*labContent{}}
-	c, err := openCopy(func(name string) (File, error) { return labFile{labDisk: disk, name: name}, nil }, "id")
-	for at := int64(0); at < regions*regionBlocks && err == nil; at++ {
-		err = c.write(at, make([]byte, sumSize), make([]byte, Size))
-	}
-	if syncs := disk.files["index"].syncs; err != nil || syncs > regions/4 {
-		t.Errorf("%d syncs for %d regions: %v", syncs, regions, err)
-	}
-}
-
 func (n *labNode) corrupt(block int) {
 	n.disk.mu.Lock()
 	defer n.disk.mu.Unlock()

@@ -29,7 +29,6 @@ const (
 	dirty = 1
 
 	maxDigests = 4 << 20 // bytes, for the largest volume
-	markAhead  = 7       // empty regions that are marked dirty ahead of a sequential writer
 )
 
 // regionBlocks is the number of blocks in a region. The simulation lowers it.
@@ -203,25 +202,17 @@ func (c *diskCopy) setDigest(region int64, digest uint64) error {
 
 // markDirty must precede a change of n blocks from at.
 func (c *diskCopy) markDirty(at, n int64) error {
-	var marks []int64
+	marked := false
 	for region := at / regionBlocks; region*regionBlocks < at+n; region++ {
 		if c.written[region] = true; entry(c.digests, region) != dirty {
-			marks = append(marks, region)
+			if err := c.setDigest(region, dirty); err != nil {
+				return err
+			}
+			marked = true
 		}
 	}
-	if len(marks) == 0 {
+	if !marked {
 		return nil
-	}
-	if c.written[marks[0]-1] { // probably a large new file, which should not wait for a sync in each region
-		next := marks[len(marks)-1] + 1
-		for end := min(next+markAhead, maxBlocks/regionBlocks); next < end && entry(c.digests, next) == empty; next++ {
-			c.written[next], marks = true, append(marks, next)
-		}
-	}
-	for _, region := range marks {
-		if err := c.setDigest(region, dirty); err != nil {
-			return err
-		}
 	}
 	return c.sync(c.index)
 }

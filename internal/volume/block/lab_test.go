@@ -38,7 +38,6 @@ type labDisk struct {
 type labContent struct {
 	cached, stored []byte
 	unsynced       []labWrite
-	syncs          int
 }
 
 type labWrite struct {
@@ -118,7 +117,6 @@ func (f labFile) Sync() error {
 			w.applyTo(&c.stored)
 		}
 		c.unsynced = nil
-		c.syncs++
 	})
 }
 

@@ -26,7 +26,6 @@ type Device interface {
 
 const (
 	maxIO     = 1 << 20
-	maxQueued = 128 // requests, as in a loop device
 	blockSize = 4096
 	inHeader  = 40
 	outHeader = 16
@@ -52,7 +51,6 @@ const (
 // Flags in the replies to opInit and opOpen.
 const (
 	bigWrites = 1 << 5
-	asyncDIO  = 1 << 15 // the loop device queues its requests, and does not wait for each
 	maxPages  = 1 << 22
 	directIO  = 1 << 0
 )
@@ -138,8 +136,7 @@ func answer(buf *buffer, n int, dev Device, size int64) []byte {
 		reply(64)
 		native.PutUint32(out, 7) // protocol 7.31
 		native.PutUint32(out[4:], 31)
-		native.PutUint32(out[12:], bigWrites|asyncDIO|maxPages)
-		native.PutUint16(out[16:], maxQueued)
+		native.PutUint32(out[12:], bigWrites|maxPages)
 		native.PutUint32(out[20:], maxIO)
 		native.PutUint16(out[28:], maxIO/blockSize)
 	case opGetattr:
