@@ -327,8 +327,8 @@ func (g *volumeGroup) changeMembers(rv *holdfast.ReplicatedVolume) {
 	}
 }
 
-// diskFull reports whether other data has left no room for a copy on node. A volume alone never gets that far.
-func (g *volumeGroup) diskFull(node string) bool {
+// crowdedOut reports whether other data has left no room for a copy on node. A volume alone never gets that far.
+func (g *volumeGroup) crowdedOut(node string) bool {
 	return slices.ContainsFunc(g.volumes, func(volume string) bool {
 		rv := g.snap.ReplicatedVolume(volume)
 		return rv != nil && g.snap.CopyOn(rv, node).Capacity > 0 && g.snap.CopyOn(rv, node).Capacity < g.snap.CopyOn(rv, rv.Primary).Mount.Used
@@ -340,7 +340,7 @@ func (g *volumeGroup) trackFailures(rv *holdfast.ReplicatedVolume) {
 	failing := map[string]time.Time{}
 	for _, m := range rv.Members {
 		c, since := g.snap.CopyOn(rv, m.Node), rv.Failing[m.Node]
-		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive || g.diskFull(m.Node)
+		fails := c.State == holdfast.MemberFailed || c.State == holdfast.MemberUnresponsive || g.crowdedOut(m.Node)
 		if m.Node != rv.Primary && (fails || !since.IsZero() && c.State != holdfast.MemberStandby) {
 			failing[m.Node] = cmp.Or(since, g.now)
 		}

@@ -128,8 +128,8 @@ func (g *volumeGroup) neededMove(rv *holdfast.ReplicatedVolume) (kind holdfast.M
 		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.usable(node) && g.hasRoom(node) }); i >= 0 {
 			return holdfast.MoveSwitchover, rv.Sync[i], "its node is drained, or cannot run its services"
 		}
-	case g.diskFull(rv.Primary) && rv.Primary == g.home:
-		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.usable(node) && g.hasRoom(node) && !g.diskFull(node) }); i >= 0 {
+	case g.crowdedOut(rv.Primary) && rv.Primary == g.home:
+		if i := slices.IndexFunc(rv.Sync, func(node string) bool { return g.usable(node) && g.hasRoom(node) && !g.crowdedOut(node) }); i >= 0 {
 			return holdfast.MoveSwitchover, rv.Sync[i], "the disk of its node is almost full"
 		}
 	}

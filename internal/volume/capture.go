@@ -126,8 +126,8 @@ func (s *Store) frozenPass(ctx context.Context, name string, m *mirror, f Freeze
 // CheckRoom returns ErrUnavailable if the disk is almost full. Snapshots leave the rest for volumes.
 func (s *Store) CheckRoom() error {
 	disk, err := diskspace.Of(s.dir)
-	if err == nil && disk.Free < disk.Reserve() {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "less than %d MiB would remain free in %s: remove snapshots (holdfast volume snapshots) or add space", disk.Reserve()>>20, s.dir)
+	if keep := disk.Reserve(diskspace.Snapshots); err == nil && disk.Free < keep {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "less than %d MiB would remain free in %s: remove snapshots (holdfast volume snapshots) or add space", keep>>20, s.dir)
 	}
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
@@ -300,17 +301,16 @@ func (b *Base) copyOut(name, path string) error {
 
 // Size implements database.Engine. It returns the used space of the data directory's disk, or 0 if that is unknown.
 func (b *Base) Size() uint64 {
-	var disk syscall.Statfs_t
-	_ = syscall.Statfs(b.DataDir, &disk)
-	return (disk.Blocks - disk.Bfree) * uint64(disk.Bsize)
+	disk, _ := diskspace.Of(b.DataDir)
+	return uint64(disk.Size - disk.Free)
 }
 
 // Free returns the space on the data directory's disk that the server can use, in bytes, or the maximum if that is unknown. It
 // is safe for concurrent use.
 func (b *Base) Free() uint64 {
-	var disk syscall.Statfs_t
-	if syscall.Statfs(b.DataDir, &disk) != nil {
+	disk, err := diskspace.Of(b.DataDir)
+	if err != nil {
 		return math.MaxUint64
 	}
-	return disk.Bavail * uint64(disk.Bsize)
+	return uint64(disk.Free)
 }

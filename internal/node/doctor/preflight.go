@@ -30,6 +30,7 @@ import (
 	"github.com/holdfast/holdfast/internal/network"
 	resolve "github.com/holdfast/holdfast/internal/network/dns"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 )
 
 // Config is the part of an agent's configuration that Preflight checks.
@@ -187,17 +188,16 @@ const (
 
 func checkDisk(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "disk"}
-	var st unix.Statfs_t
-	if err := unix.Statfs(nearestExisting(cfg.DataDir), &st); err != nil {
+	disk, err := diskspace.Of(nearestExisting(cfg.DataDir))
+	if err != nil {
 		c.Found, c.Advice = err.Error(), "run the agent with another --data"
 		return c
 	}
-	free := st.Bavail * uint64(st.Bsize)
-	c.Found = fmt.Sprintf("%.1f GiB are free for %s", float64(free)/(1<<30), cfg.DataDir)
+	c.Found = fmt.Sprintf("%.1f GiB are free for %s", float64(disk.Free)/(1<<30), cfg.DataDir)
 	switch {
-	case free < minDisk:
+	case disk.Free < minDisk:
 		c.Advice = "free disk space: holdfast image prune removes unused images"
-	case st.Files > 0 && st.Ffree < st.Files/100:
+	case disk.InodePercent >= 99:
 		c.Found += ", but few inodes are left"
 		c.Advice = "remove small files: holdfast image prune removes unused images"
 	}

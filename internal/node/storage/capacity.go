@@ -22,15 +22,15 @@ import (
 // A volume may be larger than the disks of its copies. Filling it would then fill several disks at once, and cost the cluster its
 // quorum. So each node reports how much its copy could hold, and the primary's file system hands out no more than that.
 
-// measureCopies sets the Capacity of the copies in st. It keeps that of the last report while it is close, to spare the store. It
-// also fails the copies whose files were deleted, which the storage process would notice only at the next write.
-func (m *Manager) measureCopies(ctx context.Context, st *status) {
+// inspectImages looks at the image file of each copy in st. If it was deleted, the copy fails: the storage process would notice only
+// at the next write. Otherwise it sets the Capacity, but keeps that of the last report while it is close, to spare the store.
+func (m *Manager) inspectImages(ctx context.Context, st *status) {
 	snap := m.State.Snapshot()
 	disk, err := diskspace.Of(m.VolumeDir)
 	if err != nil {
 		return // the node's own check reports that
 	}
-	room := disk.Free - 2*disk.Reserve() // so that a full volume can still fail over
+	room := disk.Free - disk.Reserve(diskspace.VolumeFiles)
 	for _, rv := range snap.ReplicatedVolumes.All("") {
 		c, open := st.Copies[rv.ID]
 		if !open {
@@ -42,7 +42,7 @@ func (m *Manager) measureCopies(ctx context.Context, st *status) {
 			go m.call(ctx, "/fail/"+rv.ID, "its files were deleted", nil) //nolint:errcheck // the next poll repeats it
 		case err == nil:
 			was := snap.CopyOn(rv, m.Node).Capacity
-			if c.Capacity = max(image.Blocks*512+room, 1); was > 0 && max(c.Capacity-was, was-c.Capacity) < max(room, disk.Reserve())/8 {
+			if c.Capacity = max(image.Blocks*512+room, 1); was > 0 && max(c.Capacity-was, was-c.Capacity) < max(room, disk.Reserve(diskspace.VolumeFiles)/2)/8 {
 				c.Capacity = was
 			}
 			st.Copies[rv.ID] = c

@@ -192,7 +192,7 @@ func (m *Manager) poll(ctx context.Context) error {
 		switch err := m.call(ctx, "/status", nil, st); {
 		case err == nil:
 			last, failures = time.Now(), 0
-			m.measureCopies(ctx, st)
+			m.inspectImages(ctx, st)
 		case !m.Needed():
 			m.status.Store(new(status))
 			signal(m.order)

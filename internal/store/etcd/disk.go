@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/diskspace"
 )
 
 // Disk space that is reserved or preallocated, because etcd exits the process if a write hits a
@@ -43,14 +44,13 @@ func (d *disk) check() error {
 
 // need returns ErrUnavailable unless that many bytes are free.
 func (d *disk) need(bytes int64) error {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(d.dir, &fs); err != nil {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "check free disk space of %s: %w", d.dir, err)
+	space, err := diskspace.Of(d.dir)
+	if err != nil {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "%w", err)
 	}
-	free := int64(fs.Bavail) * fs.Bsize
-	if free < bytes {
+	if space.Free < bytes {
 		return holdfast.Errorf(holdfast.ErrUnavailable,
-			"disk of %s is full: %d KiB free, %d KiB needed to write state", d.dir, free>>10, bytes>>10)
+			"disk of %s is full: %d KiB free, %d KiB needed to write state", d.dir, space.Free>>10, bytes>>10)
 	}
 	return nil
 }

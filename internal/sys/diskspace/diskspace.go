@@ -25,5 +25,16 @@ func Of(path string) (Space, error) {
 	}, nil
 }
 
-// Reserve returns the free space below which the disk counts as almost full: 5% of it, and at most 1 GiB.
-func (s Space) Reserve() int64 { return min(s.Size/20, 1<<30) }
+// A Writer is something that must stop before the disk is full. The least important one stops first, and the cluster state gets the rest.
+type Writer int64
+
+// The values are quarters of the disk's reserve, which is 5% of it and at most 1 GiB.
+const (
+	VolumeFiles    Writer = 8 // the file system of a replicated volume, so that a full volume can still fail over
+	Snapshots      Writer = 4
+	Copies         Writer = 2 // of replicated volumes
+	RecoveringCopy Writer = 1 // one that has stopped, so that it can be resynchronized and files can be deleted
+)
+
+// Reserve returns how many bytes w must leave free.
+func (s Space) Reserve(w Writer) int64 { return min(s.Size/20, 1<<30) * int64(w) / 4 }

@@ -85,14 +85,13 @@ type imageFile struct {
 	keepFree int64 // bytes of the disk that it leaves to the cluster state
 }
 
-// newImageFile leaves half of the disk's reserve. A copy that has stopped there gets another quarter, so that it can be
-// resynchronized and files can be deleted.
+// newImageFile gives a copy more room if it opens on a disk where copies have already stopped.
 func newImageFile(f *os.File) imageFile {
 	disk, _ := diskspace.Of(f.Name()) // each write reports the error
-	if keep := disk.Reserve() / 2; disk.Free >= keep {
+	if keep := disk.Reserve(diskspace.Copies); disk.Free >= keep {
 		return imageFile{diskFile{f}, keep}
 	}
-	return imageFile{diskFile{f}, disk.Reserve() / 4}
+	return imageFile{diskFile{f}, disk.Reserve(diskspace.RecoveringCopy)}
 }
 
 const (
