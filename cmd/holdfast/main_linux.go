@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/agones/sidecar"
 	"github.com/holdfast/holdfast/internal/cli"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
@@ -18,6 +16,8 @@ import (
 	"github.com/holdfast/holdfast/internal/node/config"
 	"github.com/holdfast/holdfast/internal/node/kubepod"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // setUpPlatform prepares this process to run as part of a node, and adds the node's processes to e.

@@ -3,7 +3,7 @@ package agent
 import (
 	"testing"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A node reports memory pressure below a tenth of its memory, and clears it with hysteresis.

@@ -4,7 +4,7 @@
 // cleanup. Containers belong to the runtime's own process, so the agent can be killed and restarted
 // at any time. It then adopts the running containers.
 //
-// It may import the root package and the lower layers (store, container, network, volume, sys). It
+// It may import package holdfast and the lower layers (store, container, network, volume, sys). It
 // gets images through its own Images interface.
 package agent
 
@@ -21,7 +21,6 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/database"
@@ -30,6 +29,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/sys/selfcopy"
 	"github.com/holdfast/holdfast/internal/volume"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // State is the part of the store that the agent uses.

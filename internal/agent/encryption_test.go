@@ -3,9 +3,9 @@ package agent
 import (
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestAnEncryptedNetworkOverridesTheNodesMode(t *testing.T) {

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agones"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func (t *task) usesSDK() bool { return t.spec.Fleet != nil && t.spec.Fleet.SDK != "" }

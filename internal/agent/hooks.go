@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // hookMark separates the replica ID from the hook number in a pre-start hook's container ID. No

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/fake"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // An agent that is upgraded during the second of three hooks neither kills nor repeats any.

@@ -10,9 +10,9 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/opencontainers/runtime-spec/specs-go"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/seccomp"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // ociSpec translates a service's spec, with its image's defaults, into an OCI runtime config. Mounts of volumes and

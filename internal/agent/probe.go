@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // verdict is a probe's result after its threshold of consecutive successes or failures.

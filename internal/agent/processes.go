@@ -13,11 +13,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/inspect"
 	"github.com/holdfast/holdfast/internal/container/logs"
 	"github.com/holdfast/holdfast/internal/container/vm"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Admit implements server.Engine. The loader has refused everything else that a node cannot run.

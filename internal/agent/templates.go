@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func placeholders(snap *store.Snapshot, spec *holdfast.Spec, r *holdfast.Replica) holdfast.Placeholders {

@@ -5,7 +5,7 @@
 // allocation changes, and receives a Report whenever the server changes its state. This package has the agent's side, and package
 // sidecar the other. Package sdkpb has the protocol's messages.
 //
-// It may import the root package, internal/sys and libraries.
+// It may import package holdfast, internal/sys and libraries.
 package agones
 
 import (
@@ -22,8 +22,8 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

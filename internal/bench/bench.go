@@ -1,7 +1,7 @@
 // Package bench measures one service in containers and in virtual machines, and reports the results. It runs a copy of
 // the service in a scratch app, which shares no state with the original.
 //
-// It is a client of the public API. It may import the root package, api, internal/load, internal/sys/pause and libraries.
+// It is a client of the public API. It may import package holdfast, api, internal/load, internal/sys/pause and libraries.
 package bench
 
 import (
@@ -13,8 +13,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Options describe a benchmark.

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // AgentOptions holds the flags of holdfast agent and holdfast gateway. Unset flags have their zero

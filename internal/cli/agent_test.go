@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestAgentFlags(t *testing.T) {

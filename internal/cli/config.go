@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // configFlags selects the output of config.

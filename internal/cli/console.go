@@ -17,8 +17,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/console"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 type consoleOptions struct {

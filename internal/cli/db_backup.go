@@ -16,10 +16,10 @@ import (
 	encryption "filippo.io/age"
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/backup"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // runTool runs a backup tool in a replica of s, preferably the primary. It sends input as JSON and passes the output to read.

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // mayKillNode returns the ready replicas of victim's service on the drill's node. It returns an

@@ -8,9 +8,9 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Env holds a command's process environment and the dependencies that it starts or calls.

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/suggest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Exit codes, as docs/reference/cli.md lists them.

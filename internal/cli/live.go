@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // live displays a progressView while a command waits. On a terminal it redraws in place. Otherwise

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // copiesFiles reports whether the project has files that are copied to the nodes. If this machine is the only node they are

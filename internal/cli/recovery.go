@@ -16,10 +16,10 @@ import (
 	encryption "filippo.io/age"
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const quorumAdvice = "bring the other members back; if their addresses changed, run `holdfast cluster readdress`; if they are permanently lost, `holdfast cluster recover`"

@@ -8,8 +8,8 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // TestRun: what run makes of a service, and that the rest of the app is left alone.

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/sys/linuxsig"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // session connects the CLI's streams to a remote process.

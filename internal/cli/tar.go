@@ -12,7 +12,7 @@ import (
 	"runtime"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // packTar writes source, and all that is in it, as a tar whose names start with name.

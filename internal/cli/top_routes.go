@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 func (a *app) topRoutes(ctx context.Context, app, service string, interval time.Duration, once bool) error {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // upFor deploys the app to run one service, such as a test suite, to completion. It prints that

@@ -14,8 +14,8 @@ import (
 	"github.com/fsnotify/fsnotify"
 	"github.com/moby/patternmatcher"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image/build"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // watchRule is a service's watch rule with compiled patterns.

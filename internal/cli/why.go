@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // why prints where a service's replicas are placed and why, and the scheduler's verdict on each

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/server/servertest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestPlanWhy(t *testing.T) {

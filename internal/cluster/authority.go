@@ -16,7 +16,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Certificate lifetimes. Nodes and users renew a certificate when a third of its lifetime is left.

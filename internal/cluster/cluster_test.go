@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // testCluster is a cluster with one listener on loopback.

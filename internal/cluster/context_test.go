@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func (c *testCluster) user(t testing.TB, name string) *cluster.Context {

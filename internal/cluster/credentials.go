@@ -15,8 +15,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // File names in a credentials directory. Other code, such as etcd's peer transport, reads them by

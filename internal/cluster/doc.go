@@ -2,5 +2,5 @@
 // tokens, node and user identities, and each node's single mutual TLS 1.3 listener. It does not
 // interpret traffic. Streams are dispatched to handlers by name, and requests to an HTTP handler.
 //
-// May import the root package, sys/durable, sys/pause, the standard library and golang.org/x/sys.
+// May import package holdfast, sys/durable, sys/pause, the standard library and golang.org/x/sys.
 package cluster

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Identity is the subject of a certificate. It is encoded as the URI holdfast://CLUSTER/KIND/ID.

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Paths that need no client certificate.

@@ -10,7 +10,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const readmitPath = "/cluster/readmit"

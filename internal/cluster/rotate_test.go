@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // TestRotationSurvivesFailedWrites fails each write of each phase. The member must be able to start and go on every time.

@@ -1,7 +1,7 @@
 package compose
 
 import (
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // readCanary reads x-holdfast.canary, which is a percentage or a mapping.

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // convert turns the merged project into what Load returns.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/docker/go-units"
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // mode sets the service's mode and replica count.

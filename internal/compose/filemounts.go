@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // fileMounts turns secrets and configs into Spec.Files and their content into files.

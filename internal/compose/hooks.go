@@ -2,7 +2,7 @@ package compose
 
 import (
 	"github.com/compose-spec/compose-go/v2/types"
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func (e *entry) hooks() {

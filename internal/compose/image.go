@@ -10,8 +10,8 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/distribution/reference"
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // image sets the service's image: a registry reference, or a source to build.

@@ -3,7 +3,7 @@ package compose
 import (
 	"fmt"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // jobTriggers turns triggers into Spec.Triggers.

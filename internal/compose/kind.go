@@ -8,7 +8,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/distribution/reference"
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // databases lists the images and Debian packages of known stateful servers. A name also matches

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what was got into testdata and the docs")

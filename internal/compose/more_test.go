@@ -13,8 +13,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func load(t *testing.T, text string, env ...string) (*compose.Project, error) {

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestPlatformIsLookedUpOnlyWhenNamed(t *testing.T) {

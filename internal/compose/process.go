@@ -3,8 +3,8 @@ package compose
 import (
 	"strconv"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func (e *entry) process() {

@@ -11,8 +11,8 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/bundle"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // CopyFiles replaces the read-only bind mounts of the project's files with copies that any node can mount. Large copies travel

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // auth sets the route's authentication: its own auth key, which may be "off", or else the service's

@@ -7,8 +7,8 @@ import (
 
 	"github.com/docker/go-units"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // transforms reads a route's rewrite, redirect and header edits.

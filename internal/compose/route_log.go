@@ -1,7 +1,7 @@
 package compose
 
 import (
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // accessLog reads the route's access_log. Without it, the gateway's setting applies.

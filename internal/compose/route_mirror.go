@@ -1,8 +1,8 @@
 package compose
 
 import (
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // mirror reads the route's mirror target and percentage.

@@ -2,7 +2,7 @@ package compose
 
 import (
 	"github.com/compose-spec/compose-go/v2/types"
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // watches reads develop.watch. Whether the service supports an action is checked only when

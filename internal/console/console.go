@@ -1,7 +1,7 @@
 // Package console serves the web console. It runs in the CLI's process, and forwards a fixed set of API operations with the CLI's
 // credentials, so the agent applies its usual roles and audit. The front end is in web/. See docs/design/decisions/console.md.
 //
-// It may import the root package and api.
+// It may import package holdfast and api.
 package console
 
 import (
@@ -16,8 +16,8 @@ import (
 	"path"
 	"strings"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 //go:embed web

@@ -9,7 +9,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // A terminal is a WebSocket. Binary messages carry the shell's input and output. The browser's text messages are terminalControl

@@ -4,7 +4,7 @@
 // container/vm runs containers in virtual machines, and container/fake is for tests.
 // container/containertest is the contract suite that all of them pass.
 //
-// May import only the root package and libraries.
+// May import only package holdfast and libraries.
 package container
 
 import (

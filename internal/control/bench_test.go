@@ -4,11 +4,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/control"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // BenchmarkReact measures the time from a node reporting a killed replica until it sees the

@@ -1,6 +1,6 @@
 // Package control runs the leader's reconcile loop: it watches the state, plans, and applies the
 // actions. All of its state is in the store, so it may crash at any point and the next leader
-// continues from there. It may import the root package, internal/store, internal/plan with its
+// continues from there. It may import package holdfast, internal/store, internal/plan with its
 // subpackages, and the helpers in internal/sys.
 package control
 
@@ -15,9 +15,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // electionKey names the leader election.

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/node/disaster"
 	"github.com/holdfast/holdfast/internal/node/doctor"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
@@ -16,6 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/node/usage"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // api returns an API server. With a forwarder it serves users, and covers all nodes. Without one it

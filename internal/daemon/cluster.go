@@ -7,10 +7,10 @@ import (
 	"path"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // openCluster joins or bootstraps the cluster if necessary, and starts serving other nodes.

@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agent/backup"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/container/native"
@@ -24,6 +23,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/storage"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // The methods in this file derive each component's configuration from the agent's.

@@ -13,8 +13,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network/wireguard"
 	"github.com/holdfast/holdfast/internal/node/datadir"
@@ -24,6 +22,8 @@ import (
 	"github.com/holdfast/holdfast/internal/node/storage"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Run is the agent's process. It returns nil when ctx is done. Containers, the supervisor and the

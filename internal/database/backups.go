@@ -11,9 +11,9 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database/backup"
 	"github.com/holdfast/holdfast/internal/sys/objstore"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // BackupConfig is the part of Config for backups.

@@ -16,7 +16,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Client is the agent's connection to one manager. It is not safe for concurrent use.

@@ -5,7 +5,7 @@
 // it Orders and gets its status through a Client. Without new orders it keeps its role, so replication does not depend on the
 // agent or on the cluster's quorum. internal/plan/failover decides the orders.
 //
-// Each engine has a subpackage that implements Engine. They may import package driver, the root package, internal/sys and
+// Each engine has a subpackage that implements Engine. They may import package driver, package holdfast, internal/sys and
 // libraries.
 package database
 
@@ -16,8 +16,8 @@ import (
 	"encoding/hex"
 	"net/netip"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database/backup"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Paths in a database's container.

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database/backup"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // obedient is an engine that reaches each role at once.

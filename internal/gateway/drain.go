@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/handover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // drainPause is how long a change of an in-flight count is delayed for batching. A drop to zero is

@@ -7,7 +7,7 @@
 //	            ├──► ports: open, close ─────┼────────────────────────────────────┘
 //	            └──► drains ◄─── in flight ──┘ ──► store
 //
-// May import holdfast (the root), ownership, store, packages in sys, its own subpackages and
+// May import package holdfast, ownership, store, packages in sys, its own subpackages and
 // libraries.
 package gateway
 

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // occupancyEvery is how often the gateway counts clients. It limits the writes to the store, however fast they come and go.

@@ -16,12 +16,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/affinity"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/ownership"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // sessions holds the per-service session state across routing tables. Only one goroutine may call

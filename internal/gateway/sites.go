@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/static"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // sites keeps the static sites of replicas open across routing tables. Used by one goroutine.

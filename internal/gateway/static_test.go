@@ -14,9 +14,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/static/statictest"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // publish deploys a static site of shop/web and adds its replica, as the agent does when the files are there.

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // maxManifest bounds manifests, indexes and configs, which are read into memory.

@@ -10,5 +10,5 @@
 // image/rootfs flattens layers, and image/erofs and image/plain write the result. image/build
 // builds images in the CLI process.
 //
-// May import those packages, the root package, sys/durable, sys/filelock, sys/pause and libraries.
+// May import those packages, package holdfast, sys/durable, sys/filelock, sys/pause and libraries.
 package image

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // AdoptName makes the tag ref name the image that was most recently built, imported or tagged under it, here or on one of peers. It

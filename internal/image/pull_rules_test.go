@@ -22,7 +22,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 

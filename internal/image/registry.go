@@ -10,7 +10,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Handler serves the store over the OCI distribution API: pull, push, list, and deletion of tags

@@ -15,8 +15,8 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/filelock"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Options configures a Store. The zero value is valid.

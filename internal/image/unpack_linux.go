@@ -10,11 +10,11 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image/erofs"
 	"github.com/holdfast/holdfast/internal/image/plain"
 	"github.com/holdfast/holdfast/internal/image/rootfs"
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func probeEROFS(dir string) error { return erofs.Probe(dir) }

@@ -6,7 +6,7 @@ import (
 	"context"
 	"io/fs"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A client uses this package for references, credentials and archives. It unpacks no images.

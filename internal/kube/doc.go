@@ -3,5 +3,5 @@
 // kube/render is the pure translation from an app to objects. This package gathers its input: the project's files, and the
 // configuration of the images.
 //
-// It may import the root package, internal/compose, internal/image and libraries.
+// It may import package holdfast, internal/compose, internal/image and libraries.
 package kube

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // ExportOptions configures Export.

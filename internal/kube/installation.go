@@ -14,9 +14,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/kube/client"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Installation is Holdfast in one namespace, as a user's kubeconfig reaches it.

@@ -7,10 +7,10 @@ import (
 	"path"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/kube/render"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Adapt prepares p for the engine. It replaces the bind mounts of the project's files with archives of them, and returns how the

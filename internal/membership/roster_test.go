@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/store/mem"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // TestOnlyMembersReachRaft, both with the state open and after a restart without it.

@@ -8,7 +8,6 @@ import (
 	"net"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/plan/skew"
 	"github.com/holdfast/holdfast/internal/recovery"
@@ -16,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/store/remote"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // backend is a member's access to the state: its own etcd member, or the external etcd.

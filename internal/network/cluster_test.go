@@ -19,10 +19,10 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/network/ipam"
 	"github.com/holdfast/holdfast/internal/network/wireguard"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // cluster is several nodes, each in a namespace, on segments that this process's own namespace joins as a router:

@@ -18,6 +18,6 @@
 //
 // Package dns has the DNS server, which serves the Zone of the same Table from a process that
 // outlives the agent. Package ipam allocates addresses. This package works in the network namespace
-// of the calling process. It may import only the root package, its own subpackages, the helpers in
+// of the calling process. It may import only package holdfast, its own subpackages, the helpers in
 // internal/sys, and libraries.
 package network

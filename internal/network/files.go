@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // This file generates a container's /etc files. The functions are pure, and return ErrInvalid for

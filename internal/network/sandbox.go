@@ -18,8 +18,8 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // sandbox is the state of one veth. Everything except netns can be read back from the kernel.

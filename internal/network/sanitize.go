@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/network/ipam"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // sanitize returns a copy of t without its inconsistent entries, and an error that lists them. Of

@@ -3,7 +3,7 @@ package network
 import (
 	"net/netip"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Table is the complete desired state of the cluster network, from one node's point of view.

@@ -3,15 +3,15 @@
 // randomness. Plan computes the leader's next actions. Deploy, Down, Scale and similar functions
 // handle user requests. The CLI prints the same actions that are applied to the store.
 //
-// It may import the root package, its own subpackages, internal/store (for snapshots and
+// It may import package holdfast, its own subpackages, internal/store (for snapshots and
 // transactions), internal/network/ipam and libraries.
 package plan
 
 import (
 	"fmt"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Action is one decision: the writes that carry it out, a description and a reason.

@@ -5,9 +5,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/network/ipam"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // addresses holds reference counts of addresses and the latest allocation in each subnet.

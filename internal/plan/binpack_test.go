@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Bin-packed and spread services on unequal nodes stop moving, and no move overcommits a node.

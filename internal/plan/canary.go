@@ -3,8 +3,8 @@ package plan
 import (
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Promote returns the actions that extend a canary rollout to all replicas. It returns ErrConflict

@@ -3,9 +3,9 @@ package plan
 import (
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // DesiredReplicas returns the replica count of a service of any mode. It is 0 for a job, and the spare servers for a fleet.

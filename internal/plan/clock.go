@@ -3,8 +3,8 @@ package plan
 import (
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // If the cluster's time is set back, stored times lie in the future. They must not hold anything up

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"iter"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // The default range for published ports that the Compose file leaves unspecified.

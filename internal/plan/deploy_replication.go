@@ -6,8 +6,8 @@ import (
 
 	"github.com/docker/go-units"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // replication checks the deployment against the replicated volumes, and reports changes to their settings. kept are the services

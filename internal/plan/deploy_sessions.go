@@ -7,8 +7,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // keyspaces creates a keyspace for each service that needs one and has none.

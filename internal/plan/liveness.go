@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // judgeNodes updates each node's liveness from the members' reports. It runs before any decision

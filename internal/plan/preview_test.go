@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestPreviewChangesNothing(t *testing.T) {

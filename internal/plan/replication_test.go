@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // volumeWorld runs service app with the volumes data and logs. Its nodes obey at once, except for what tamper changes.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // TestScaleDownStopsCheapestReplicas scales a service from four replicas to two.

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what the scripts in testdata print into them")

@@ -4,8 +4,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // spread moves one replica of a settled stateless service to a node that has fewer, for example

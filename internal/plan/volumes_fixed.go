@@ -3,8 +3,8 @@ package plan
 import (
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Fixed volumes, which are inherited anonymous volumes and those of global services, never move to

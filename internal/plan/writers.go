@@ -5,8 +5,8 @@ import (
 	"path"
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // This file keeps a renamed stateful service from running twice on the same data. The planner sees

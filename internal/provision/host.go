@@ -23,7 +23,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Program is where an uploaded binary is installed.

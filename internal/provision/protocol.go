@@ -10,8 +10,8 @@ import (
 	"net"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Machine is the remote side: what `holdfast agent provision` does on the machine it runs on.

@@ -5,8 +5,8 @@ import (
 	"crypto/tls"
 	"net/netip"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Locate connects to each address (IP or IP:PORT) and identifies the node there by its certificate.

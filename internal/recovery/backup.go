@@ -17,12 +17,12 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/ownership"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // An archive is a zip file with these entries. A backup is an archive encrypted with age.

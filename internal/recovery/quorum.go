@@ -5,7 +5,7 @@
 // and restarts. Each start applies a staged archive before the node contacts any other, so a crash
 // at any point only repeats the work.
 //
-// May import the root package, sys/durable, sys/pause, cluster, image, ownership, store and
+// May import package holdfast, sys/durable, sys/pause, cluster, image, ownership, store and
 // libraries.
 package recovery
 
@@ -16,9 +16,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/server/servertest"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A member cannot leave if that would leave the cluster without members or without quorum.

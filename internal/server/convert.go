@@ -1,10 +1,10 @@
 package server
 
 import (
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // This file converts the results of internal packages to the types of package api. TestConversionsKeepTheJSON checks that no field is lost.

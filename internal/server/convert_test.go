@@ -6,9 +6,9 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // TestConversionsKeepTheJSON fails when an internal type gains a field that its wire type or its conversion lacks.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/server/servertest"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestDeployPullsAndPinsImages(t *testing.T) {

@@ -5,5 +5,5 @@
 // the images of a deployment and decides the verdict on a rollout, so that all clients behave alike. Everything else goes
 // through the interfaces in deps.go, which the daemon provides.
 //
-// May import api, the root package, and the packages below the services layer.
+// May import api, package holdfast, and the packages below the services layer.
 package server

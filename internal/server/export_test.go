@@ -1,6 +1,6 @@
 package server
 
-import "github.com/holdfast/holdfast"
+import "github.com/holdfast/holdfast/pkg/holdfast"
 
 // Rules returns the role that each operation requires.
 func Rules() map[string]holdfast.Role {

@@ -4,8 +4,8 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestEveryFieldIsClassified(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 func linesAt(replica string, times ...int) iter.Seq2[api.LogLine, error] {

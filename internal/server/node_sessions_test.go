@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/server/servertest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestANodeThatSessionsNeedIsNotRemoved(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/suggest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // notFound returns ErrNotFound for name, with a suggestion from names.

@@ -107,7 +107,7 @@ func bytesBody(contentType, description string) *huma.RequestBody {
 	}
 }
 
-// schemaName names a type in the OpenAPI document. Types from packages other than the root, api, server and huma get a
+// schemaName names a type in the OpenAPI document. Types from packages other than holdfast, api, server and huma get a
 // package prefix, so that container.Status and holdfast.Status do not collide.
 func schemaName(t reflect.Type, hint string) string {
 	name := huma.DefaultSchemaNamer(t, hint)

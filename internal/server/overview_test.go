@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/server/servertest"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func callOverview(t *testing.T, c *api.Client) {

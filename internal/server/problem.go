@@ -5,7 +5,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // problem converts err to an RFC 9457 problem in huma's representation.

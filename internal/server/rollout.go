@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // RolloutQuery holds the parameters that both forms of watching a rollout share.

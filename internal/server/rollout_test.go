@@ -3,8 +3,8 @@ package server
 import (
 	"testing"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestGoal(t *testing.T) {

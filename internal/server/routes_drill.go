@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 type killNodeInput struct {

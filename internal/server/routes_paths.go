@@ -3,7 +3,7 @@ package server
 import (
 	"context"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 type surveyInput struct {

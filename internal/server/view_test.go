@@ -3,9 +3,9 @@ package server
 import (
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // `up` waits for the wanted number of replicas, so it must not count nodes on which the planner creates none.

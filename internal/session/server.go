@@ -8,7 +8,7 @@
 //	                              ├─► read: wait until the log confirms that this replica is current ─► reply
 //	                              └─► batch: to the log, with this iteration's other writes ─► applied ─► reply
 //
-// May import sys/epoll, the root package, session/..., the standard library and golang.org/x/sys.
+// May import sys/epoll, package holdfast, session/..., the standard library and golang.org/x/sys.
 package session
 
 import (

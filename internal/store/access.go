@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // NodeView is a KV that restricts what a worker may read and write. A worker reads what is not secret, and the secrets of its own

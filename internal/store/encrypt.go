@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // An encrypted value is a format byte, the ID of the master key, a random salt, and the AES-256-GCM ciphertext. Each value has its own

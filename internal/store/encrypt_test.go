@@ -8,10 +8,10 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
 	"github.com/holdfast/holdfast/internal/store/storetest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestEncryptedContract(t *testing.T) {

@@ -3,7 +3,7 @@ package store
 import (
 	"strconv"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A file's key is app/name/number, with the lowest number that was free when its content was stored. Keys are not encrypted, so they

@@ -4,7 +4,7 @@
 // The engines are store/etcd (durable, the default) and store/mem (tests and simulation). Both pass
 // the contract tests in store/storetest.
 //
-// May import only the root package, sys/pause and libraries.
+// May import only package holdfast, sys/pause and libraries.
 package store
 
 import (

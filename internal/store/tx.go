@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Tx collects the writes of one Update. The last write of a key wins. Not safe for concurrent use.

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 	"golang.org/x/crypto/bcrypt"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // database checks a service with x-holdfast.database.

@@ -4,7 +4,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Replication checks the settings of a replicated volume. None may be zero.

@@ -4,7 +4,7 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func scale(at At, s *holdfast.Spec) {

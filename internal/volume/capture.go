@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/diskspace"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Freezer pauses the replicas that use a volume during a snapshot. With the zero Freezer, a

@@ -15,5 +15,5 @@
 // Creating, removing and populating a volume each take effect with one rename. After a crash a
 // volume is either complete or absent, and either populated or empty.
 //
-// May import the root package, sys/durable, sys/openat and libraries.
+// May import package holdfast, sys/durable, sys/openat and libraries.
 package volume

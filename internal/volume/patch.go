@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A patch is a tar entry that has only the changed blocks of a regular file. Its PAX record patchRecord is the size of the file. Its

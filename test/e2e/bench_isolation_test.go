@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/bench"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )

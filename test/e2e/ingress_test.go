@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/node/datadir"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/netlab"
 	"github.com/holdfast/holdfast/test/testenv"
 )

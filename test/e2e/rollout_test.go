@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 func TestNoRequestFailsWhileReplicasChange(t *testing.T) {

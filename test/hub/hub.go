@@ -3,7 +3,7 @@
 // official ones: they start as root and switch to the server's user, read passwords from files, and
 // initialize a new database with a server that is only reachable inside the container.
 //
-// It may import internal/image/build, the root package and libraries.
+// It may import internal/image/build, package holdfast and libraries.
 package hub
 
 import (
@@ -20,8 +20,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image/build"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 //go:embed files

@@ -29,8 +29,8 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/container/containertest"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 

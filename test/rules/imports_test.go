@@ -15,8 +15,8 @@ const module = "github.com/holdfast/holdfast"
 // layers lists the module's components from the bottom up. A package may import only its own component and lower layers.
 // Components of one layer communicate through the store or through a small interface that the caller declares.
 var layers = []layer{
-	{"domain types", []string{""}},
-	{"OS utilities and the public API client", []string{"internal/sys", "api"}},
+	{"domain types", []string{"pkg/holdfast"}},
+	{"OS utilities and the public API client", []string{"internal/sys", "pkg/api"}},
 	{"independent capabilities", []string{
 		"internal/store", "internal/image", "internal/container", "internal/network", "internal/volume", "internal/validate",
 		"internal/cluster", "internal/ownership", "internal/load", "internal/provision", "internal/database", "internal/agones", "internal/bundle",
@@ -39,6 +39,7 @@ type layer struct {
 
 // leaves may import nothing but the standard library and the packages named.
 var leaves = map[string][]string{
+	"pkg/holdfast":                       {},
 	"internal/network/ipam":              {},
 	"internal/container/native/initproc": {"golang.org/x/sys/unix"},
 	"internal/container/logs":            {},
@@ -65,17 +66,17 @@ func packages(t *testing.T) []pkg {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		if p.ImportPath == module || strings.HasPrefix(p.ImportPath, module+"/") {
+		if strings.HasPrefix(p.ImportPath, module+"/") {
 			all = append(all, p)
 		}
 	}
 }
 
-// component returns the top-level folder of a package, or the folder below internal. The root's is "".
+// component returns the top-level folder of a package, or the folder below internal or pkg.
 func component(path string) string {
 	parts := strings.Split(strings.TrimPrefix(strings.TrimPrefix(path, module), "/"), "/")
-	if parts[0] == "internal" && len(parts) > 1 {
-		return "internal/" + parts[1]
+	if parts[0] == "internal" || parts[0] == "pkg" {
+		return parts[0] + "/" + parts[1]
 	}
 	return parts[0]
 }
@@ -104,7 +105,7 @@ func TestImportsPointDown(t *testing.T) {
 	for _, bad := range [][2]string{
 		{"internal/store/etcd", "internal/plan"},
 		{"internal/agent", "internal/gateway/route"},
-		{"api", "internal/sys/pause"},
+		{"pkg/api", "internal/sys/pause"},
 		{"internal/cli", "test/netlab"},
 	} {
 		if mayImport(module+"/"+bad[0], module+"/"+bad[1]) {
@@ -118,21 +119,8 @@ func TestImportsPointDown(t *testing.T) {
 			continue
 		}
 		for _, path := range p.Imports {
-			if (path == module || strings.HasPrefix(path, module+"/")) && !mayImport(p.ImportPath, path) {
+			if strings.HasPrefix(path, module+"/") && !mayImport(p.ImportPath, path) {
 				t.Errorf("%s imports %s, which is not below its layer (%s)", p.ImportPath, path, layers[layerOf(from)].name)
-			}
-		}
-	}
-}
-
-func TestTheRootImportsOnlyTheStandardLibrary(t *testing.T) {
-	for _, p := range packages(t) {
-		if p.ImportPath != module {
-			continue
-		}
-		for _, path := range p.Imports {
-			if first, _, _ := strings.Cut(path, "/"); strings.Contains(first, ".") {
-				t.Errorf("the root imports %s; it holds domain types only", path)
 			}
 		}
 	}

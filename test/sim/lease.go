@@ -5,9 +5,9 @@ import (
 	"math"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // tick is the heartbeat interval.

@@ -3,7 +3,7 @@
 // sets aside the stale data of those that are now elsewhere, and reports which volumes exist on this node and which are
 // missing. Its durable state is on disk and in the store.
 //
-// It may import the root package, internal/plan, internal/plan/backup, internal/store,
+// It may import package holdfast, internal/plan, internal/plan/backup, internal/store,
 // internal/sys/pause and internal/volume.
 package backup
 
@@ -22,11 +22,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/volume"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // State is the part of the store that a Manager uses.

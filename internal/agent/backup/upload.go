@@ -9,10 +9,10 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast/holdfast"
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/objstore"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Destination is where a node uploads snapshots.

@@ -10,8 +10,8 @@ import (
 	"filippo.io/age"
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/objstore"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func must[T any](v T, err error) T {

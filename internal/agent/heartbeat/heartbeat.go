@@ -3,7 +3,7 @@
 // deadline at which the supervisor kills fenced replicas. internal/plan/liveness describes the
 // protocol.
 //
-// It may import the root package, internal/plan/liveness, internal/store, the helpers in
+// It may import package holdfast, internal/plan/liveness, internal/store, the helpers in
 // internal/sys, and libraries.
 package heartbeat
 
@@ -18,10 +18,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // State is the part of the store that a Sender uses.

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agones/sdkpb"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A method is one call of the SDK with one request and one response. Errors are gRPC statuses.

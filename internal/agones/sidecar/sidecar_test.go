@@ -13,9 +13,9 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agones"
 	"github.com/holdfast/holdfast/internal/agones/sdkpb"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func view(allocations ...*holdfast.Allocation) agones.View {

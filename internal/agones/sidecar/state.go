@@ -17,9 +17,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agones"
 	"github.com/holdfast/holdfast/internal/agones/sdkpb"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // state is one game server's state. Its maps exist once known is closed.

@@ -1,7 +1,7 @@
 // Package apparmor loads the default AppArmor profile for containers and checks which profiles the
 // node's kernel has.
 //
-// May import only the root package and the standard library.
+// May import only package holdfast and the standard library.
 package apparmor
 
 import (
@@ -18,7 +18,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Default is the profile for containers whose service does not specify one.

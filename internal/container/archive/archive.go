@@ -3,7 +3,7 @@
 // even if the container changes them concurrently (CVE-2018-15664). It never executes anything from
 // the container (CVE-2019-14271).
 //
-// May import only the root package, sys/openat and libraries.
+// May import only package holdfast, sys/openat and libraries.
 package archive
 
 import (
@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/openat"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Root is the root file system of a running container as its processes see it.

@@ -1,7 +1,7 @@
 // Package containertest is the contract test suite for container.Runtime. Each implementation's
 // tests call Run.
 //
-// May import only the root package, container and its sub-packages, and libraries.
+// May import only package holdfast, container and its sub-packages, and libraries.
 package containertest
 
 import (

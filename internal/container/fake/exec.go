@@ -6,8 +6,8 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Exec implements container.Runtime.

@@ -1,7 +1,7 @@
 // Package fake is an in-memory container.Runtime for tests. It follows a script, uses an injected
 // clock, and produces the same IDs on every run.
 //
-// May import only the root package, container and libraries.
+// May import only package holdfast, container and libraries.
 package fake
 
 import (
@@ -14,9 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/watch"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config of a fake runtime. The zero value runs containers that run until they are stopped, on the real clock.

@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Start implements container.Runtime.

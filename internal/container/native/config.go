@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/children"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures a Runtime. Zero fields take the documented defaults.

@@ -13,6 +13,6 @@
 // loop device before that. User namespaces are the default where overlayfs supports ID-mapped
 // layers (5.19).
 //
-// May import only the root package, sys/{durable,openat,pidfd}, container,
+// May import only package holdfast, sys/{durable,openat,pidfd}, container,
 // container/{apparmor,children,seccomp,stdio,watch}, its own sub-packages and libraries.
 package native

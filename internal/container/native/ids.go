@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"sync"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // idRanges allocates ranges of host user and group IDs, one per user namespace.

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/loopdev"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // images mounts each image file once and shares the mount among containers.

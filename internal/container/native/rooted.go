@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/openat"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // rooted is a container's root directory. Paths under it are untrusted: an image may contain

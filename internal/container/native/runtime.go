@@ -18,9 +18,9 @@ import (
 	"github.com/opencontainers/cgroups"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/watch"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Runtime runs containers. It implements container.Runtime. Make one with New.

@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // box is a prewarmed sandbox: a child in its own namespaces and cgroup, waiting for its final

@@ -12,9 +12,9 @@ import (
 
 	"github.com/opencontainers/cgroups"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // drainTimeout bounds the wait for an exited container's remaining output.

@@ -11,7 +11,7 @@
 // Standard input and terminals do not survive a restart. With crun, a program that Exec starts in a
 // terminal may see a zero size at first and get SIGWINCH shortly afterwards.
 //
-// May import only the root package, container and its sub-packages, sys/{durable,fdpass,pidfd} and
+// May import only package holdfast, container and its sub-packages, sys/{durable,fdpass,pidfd} and
 // libraries.
 package oci
 
@@ -31,11 +31,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/watch"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures a Runtime. Only Program is required. Other zero fields take the documented

@@ -7,8 +7,8 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // openPID opens the process pid if it started at startTime; 0 matches any time. It returns nil if

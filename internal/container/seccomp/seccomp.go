@@ -3,7 +3,7 @@
 // It matches the behaviour of runc with libseccomp, without linking that library. The tests compare
 // the verdicts of both for every system call.
 //
-// May import only the root package and libraries.
+// May import only package holdfast and libraries.
 package seccomp
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Default returns the default profile, moby's, for a container whose bounding set is caps ("CAP_CHOWN", …). It depends

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Client implements container.Runtime by calling a supervisor. It connects on demand and reconnects

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/stdio"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Exec implements container.Runtime.

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/native"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures a supervisor. Zero fields take the documented defaults.

@@ -18,9 +18,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/logs"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // populate starts one container of each kind that a supervisor crash could affect.

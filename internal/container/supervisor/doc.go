@@ -14,6 +14,6 @@
 // are passed with a frame's first byte. A connection carries sequential requests and replies, until
 // a request turns it into a status stream (watch) or a process connection (exec, attach).
 //
-// May import only the root package, sys/{fdpass,logfile,pause,pidfd}, container,
+// May import only package holdfast, sys/{fdpass,logfile,pause,pidfd}, container,
 // container/{children,native,oci,stdio,vm,watch} and libraries.
 package supervisor

@@ -12,9 +12,9 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/fake"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // fenced runs one fenced and one unfenced container under a fence whose file is at path.

@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/stdio"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // process starts or attaches to a process and serves the connection to it.

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/stdio"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // request is a call to a container.Runtime method or a supervisor operation.

@@ -13,11 +13,11 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/oci"
 	"github.com/holdfast/holdfast/internal/container/vm"
 	"github.com/holdfast/holdfast/internal/container/watch"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // router dispatches calls to the native runtime, or to runc or crun as selected by

@@ -20,9 +20,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/native"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func serve(ctx context.Context, cfg Config, l *net.UnixListener, upgrade upgradeFunc) error {

@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/containertest"
 	"github.com/holdfast/holdfast/internal/container/logs"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // serveHere runs a supervisor in this process until ctx is done. Containers keep running

@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/vm/shim"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Dir is the directory with the files that all of a node's VMs share. Package setup fills it.

@@ -7,12 +7,12 @@ import (
 	"io"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/inspect"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
 	"github.com/holdfast/holdfast/internal/sys/sockdiag"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Guest is a client of a running VM, for any of the node's root processes. Its results are untrusted.

@@ -13,11 +13,11 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/seccomp"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 	"github.com/holdfast/holdfast/internal/container/vm/shim"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // prepare sets up the sandbox for a VM. It splits spec into the outer container, and the request that starts the service in the guest.

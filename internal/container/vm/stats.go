@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Stats implements container.Runtime. A VM's CPU time, I/O and total memory are measured on the node. The guest reports the rest, including

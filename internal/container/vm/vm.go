@@ -10,7 +10,7 @@
 //
 // Package shim runs in the outer container, package guest in the VM, and package protocol connects them. Package setup prepares a node.
 //
-// May import only the root package, sys, container and its sub-packages, and libraries.
+// May import only package holdfast, sys, container and its sub-packages, and libraries.
 package vm
 
 import (
@@ -24,7 +24,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/vm/guest"
@@ -32,6 +31,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/vm/shim"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/sys/selfcopy"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // init runs the shim, a relay or the guest's init process and exits, if os.Args names one of them. As in package initproc, this skips the

@@ -17,8 +17,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/objstore"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func minute(n int) time.Time { return time.Unix(int64(n)*60, 0).UTC() }

@@ -24,8 +24,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/objstore"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Base describes a copy of the whole database.

@@ -15,9 +15,9 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/objstore"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Source is a primary. Its methods are safe for concurrent use.

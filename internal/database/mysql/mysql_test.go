@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 type at = holdfast.DatabasePosition

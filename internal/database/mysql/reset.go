@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // RESET MASTER, in MySQL RESET BINARY LOGS AND GTIDS, makes a server forget which transactions its data has. A primary then uses

@@ -19,10 +19,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/driver"
 	"github.com/holdfast/holdfast/internal/plan/failover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 

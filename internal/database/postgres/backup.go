@@ -12,9 +12,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database/backup"
 	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // The methods in this file run concurrently with Lead. They use their own sessions.

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestForkPoint(t *testing.T) {

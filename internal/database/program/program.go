@@ -12,11 +12,11 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/database/driver"
 	"github.com/holdfast/holdfast/internal/database/mysql"
 	"github.com/holdfast/holdfast/internal/database/postgres"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Run runs the manager until ctx is done, or the tool that args name.

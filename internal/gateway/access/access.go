@@ -1,7 +1,7 @@
 // Package access writes the gateway's access log: one JSON line per request. The log is off by
 // default and supports sampling.
 //
-// May import only holdfast (the root) and the standard library.
+// May import only package holdfast and the standard library.
 package access
 
 import (
@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Entry is one request.

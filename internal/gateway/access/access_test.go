@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestEntryIsOneLineOfJSON(t *testing.T) {

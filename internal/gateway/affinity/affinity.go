@@ -2,7 +2,7 @@
 // sessions), to the replica that it went to before (sticky sessions), or to any replica with the
 // session state encrypted in a cookie (sealed sessions).
 //
-// May import only holdfast (the root), ownership, the wait helpers in sys,
+// May import only package holdfast, ownership, the wait helpers in sys,
 // gateway/{message,upstream}, the standard library and golang.org/x/sync.
 package affinity
 
@@ -13,9 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Session headers exchanged between gateways and services. They are never forwarded to or from

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // clock is a fake clock.

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/ownership"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Name returns the name of a request's session, or "" if it has none and may go to any replica. If

@@ -15,8 +15,8 @@ import (
 	"github.com/caddyserver/certmagic"
 	"go.uber.org/zap"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/zaplog"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // acmeProtocol is the ALPN protocol of TLS-ALPN-01 challenges (RFC 8737).

@@ -7,7 +7,7 @@
 //	                     └── acme: certmagic obtains and renews certificates
 //	                           └── certStore: keys, accounts and certificates, encrypted in the store
 //
-// May import holdfast (the root), store, sys/zaplog and libraries.
+// May import package holdfast, store, sys/zaplog and libraries.
 package cert
 
 import (
@@ -23,8 +23,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // State is the part of the store that this package uses.

@@ -9,7 +9,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // sealer encrypts with AES-256-GCM. A value can be decrypted only under the name that it was

@@ -11,8 +11,8 @@ import (
 
 	"github.com/caddyserver/certmagic"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // certStore keeps encrypted values in the cluster's store. Values encrypted with another key are

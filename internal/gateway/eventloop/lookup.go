@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/affinity"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/sys/epoll"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A flow with a session goes to the session's replica; any other flow goes to a ready replica. The

@@ -8,13 +8,13 @@ import (
 	"strconv"
 	"unsafe"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/affinity"
 	"github.com/holdfast/holdfast/internal/gateway/filter"
 	"github.com/holdfast/holdfast/internal/gateway/http1"
 	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // requestContext is the extra state of an exchange that needs more of the request than its host

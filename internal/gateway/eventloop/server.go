@@ -12,7 +12,7 @@
 //	             │          └─► readBody ─►──┴─► hold ─► woken                  └──► backFailed ─┴─► dispatch, fail       │
 //	             └────────────────────────────────────────────────────────────────────────────────────────────────────────┘
 //
-// May import only holdfast (the root), sys/{epoll,handover}, gateway/{access,affinity,filter,
+// May import only package holdfast, sys/{epoll,handover}, gateway/{access,affinity,filter,
 // http1,http2,message,nethttp,proxyproto,route,static,trace,upstream}, the standard library and
 // golang.org/x/sys.
 package eventloop
@@ -32,7 +32,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/access"
 	"github.com/holdfast/holdfast/internal/gateway/affinity"
 	"github.com/holdfast/holdfast/internal/gateway/nethttp"
@@ -41,6 +40,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 	"github.com/holdfast/holdfast/internal/sys/handover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures a Server.

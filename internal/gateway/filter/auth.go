@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/token"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // bearer finds and verifies a request's token.

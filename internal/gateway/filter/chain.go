@@ -1,7 +1,7 @@
 // Package filter implements per-route middleware: access control, rate limits, rewrites, redirects,
 // compression and error pages. It compiles a holdfast.Route to a Chain.
 //
-// May import only holdfast (the root), gateway/{message,token}, the standard library, bcrypt and
+// May import only package holdfast, gateway/{message,token}, the standard library, bcrypt and
 // compression libraries.
 package filter
 
@@ -13,8 +13,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Chain is a route's compiled filters. Its rules are immutable; its counters are not. Safe for

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // maxForwarded limits the body of an auth server's response that is forwarded to the client.

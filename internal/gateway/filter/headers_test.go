@@ -5,8 +5,8 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestEditsCoverOtherSpellings(t *testing.T) {

@@ -8,9 +8,9 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/token"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // identity admits requests that have a valid token or API key.

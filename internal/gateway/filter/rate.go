@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // maxBuckets limits how many clients a rate limiter tracks.

@@ -3,8 +3,8 @@ package filter
 import (
 	"slices"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Guards reports whether r restricts who may use it.

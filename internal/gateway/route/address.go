@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // address returns the address at which the gateway's node reaches r, or the zero Addr if it cannot.

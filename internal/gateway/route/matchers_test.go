@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // TestSelect shows the order in which routes are tried.

@@ -1,7 +1,7 @@
 package route
 
 import (
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // files returns r's files if r is a static replica on this node, or nil.

@@ -2,7 +2,7 @@
 // to services, releases and replicas. A Table is an immutable value built from a store snapshot;
 // all functions are pure.
 //
-// May import only holdfast (the root), gateway/{filter,message,proxyproto,static}, store and the
+// May import only package holdfast, gateway/{filter,message,proxyproto,static}, store and the
 // standard library.
 package route
 
@@ -12,10 +12,10 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/filter"
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
 	"github.com/holdfast/holdfast/internal/gateway/static"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Table is the routing table at one store revision. It is immutable.

@@ -4,7 +4,7 @@
 // A site is the list of files in its image, so a path cannot refer to anything else. Files are
 // opened beneath the site's directory and never through a symbolic link.
 //
-// May import only holdfast (the root), the openat helper in sys, the standard library and
+// May import only package holdfast, the openat helper in sys, the standard library and
 // golang.org/x/sys.
 package static
 
@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Site is the files of one release, ready to be served. Safe for concurrent use.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/static/statictest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func unpacked(t testing.TB, files map[string]string) string {

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // DefaultClientConns is the default limit of open connections per client. It is far more than the

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Meter computes holdfast.Load values from a Set, for one reader. Call Sample several times between

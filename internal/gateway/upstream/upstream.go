@@ -2,7 +2,7 @@
 // latency, ejections, queues of waiting requests, and traffic counters. All data paths share this
 // state, and it survives changes of the routing table.
 //
-// May import only holdfast (the root), the wait helpers in sys, gateway/{proxyproto,route,static}
+// May import only package holdfast, the wait helpers in sys, gateway/{proxyproto,route,static}
 // and the standard library.
 package upstream
 

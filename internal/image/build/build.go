@@ -4,7 +4,7 @@
 //
 // Each image's tag is a hash of its inputs, so identical inputs are built only once.
 //
-// May import image, the root package and libraries.
+// May import image, package holdfast and libraries.
 package build
 
 import (
@@ -20,10 +20,10 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/filelock"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // format is part of every cache key. Increment it when the same inputs would produce a different

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // copied is a user's file or directory to copy into an image. The exported fields are part of the

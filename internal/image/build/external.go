@@ -17,7 +17,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // tool is a program that builds Dockerfiles.

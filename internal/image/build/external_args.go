@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var localRegistry = regexp.MustCompile(`\b(localhost|127\.\d+\.\d+\.\d+)(:\d+)?/`)

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // tailLines is how much of a builder's output an error quotes.

@@ -7,8 +7,8 @@ import (
 	"io"
 	"os"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // tarball uses an existing archive unchanged.

@@ -5,8 +5,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image/rootfs"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image/rootfs"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Probe tests whether the kernel can mount an EROFS file in dir without a loop device (Linux 6.12

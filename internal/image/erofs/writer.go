@@ -6,7 +6,7 @@
 // Format: https://docs.kernel.org/filesystems/erofs.html and
 // https://erofs.docs.kernel.org/en/latest/core_ondisk.html
 //
-// May import only image/rootfs, the root package and libraries.
+// May import only image/rootfs, package holdfast and libraries.
 package erofs
 
 import (

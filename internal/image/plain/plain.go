@@ -5,7 +5,7 @@
 // the end. This package creates every directory of the tree itself, so it never follows a symlink
 // from the image.
 //
-// May import only image/rootfs, the root package and libraries.
+// May import only image/rootfs, package holdfast and libraries.
 package plain
 
 import (

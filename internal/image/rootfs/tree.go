@@ -3,7 +3,7 @@
 // rejects anything that could escape the tree. Only metadata is kept in memory; file data is
 // streamed to a Content.
 //
-// May import only the root package and libraries.
+// May import only package holdfast and libraries.
 package rootfs
 
 import (

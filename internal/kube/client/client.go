@@ -1,7 +1,7 @@
 // Package client is Holdfast's access to a Kubernetes API server. It wraps the small parts of client-go, and knows only the kinds
 // in its table, so it needs no discovery.
 //
-// Errors have a kind of package holdfast where one fits. It may import only the root package, package render and libraries.
+// Errors have a kind of package holdfast where one fits. It may import only package holdfast, package render and libraries.
 package client
 
 import (
@@ -28,8 +28,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/klog/v2"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // groups has the API group of each kind that Holdfast uses. All are at version v1.

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/kube/client"
 	"github.com/holdfast/holdfast/internal/kube/mirror"
 	"github.com/holdfast/holdfast/internal/kube/render"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // app is the loop that reconciles one app. Only its goroutine uses the fields after changed.

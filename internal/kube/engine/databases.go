@@ -11,12 +11,12 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/kube/client"
 	"github.com/holdfast/holdfast/internal/kube/mirror"
 	"github.com/holdfast/holdfast/internal/kube/render"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // members holds a relay for each running member of an app's databases, by replica.

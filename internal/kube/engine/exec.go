@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"sync"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/kube/client"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // trailerScript takes a random text, "true" for a terminal, and a command. It ends each output stream with a marker and the command's

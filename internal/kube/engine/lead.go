@@ -14,12 +14,12 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/kube/client"
 	"github.com/holdfast/holdfast/internal/kube/mirror"
 	"github.com/holdfast/holdfast/internal/kube/render"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // retryAfter is the delay after an error.

@@ -16,11 +16,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/logs"
 	"github.com/holdfast/holdfast/internal/kube/client"
 	"github.com/holdfast/holdfast/internal/kube/mirror"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Logs implements server.Logs. Kubernetes merges the standard streams, and deletes a log with its pod. Of a failed replica, the

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Replica is a replica, and what is known about it besides its pod.

@@ -1,7 +1,7 @@
 // Package mirror reconciles an app's replicas with its pods. It is pure. Observe gives each replica a pod and derives its status;
 // Scale returns the changes to workloads that make Kubernetes run the replicas that the planner wants.
 //
-// It may import the root package, internal/database, package render and Kubernetes' API types.
+// It may import package holdfast, internal/database, package render and Kubernetes' API types.
 package mirror
 
 import (

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Existing is a workload as Kubernetes has it.

@@ -18,8 +18,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Labels and annotations of the engine's objects.

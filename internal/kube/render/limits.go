@@ -6,7 +6,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/validate"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // checkLimits reports the settings that have no translation at all.

@@ -6,7 +6,7 @@
 // Render gives an export. Shared and Workload give the objects of the engine, in which Holdfast runs the app; Install gives
 // Holdfast's own.
 //
-// It may import the root package, internal/database, internal/plan/place and Kubernetes' API types.
+// It may import package holdfast, internal/database, internal/plan/place and Kubernetes' API types.
 package render
 
 import (
@@ -23,7 +23,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Input is an app, and what it refers to outside its Compose file.

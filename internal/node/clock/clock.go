@@ -3,7 +3,7 @@
 // clock, unless that has jumped and no other member's has, or the members agree on another time.
 // The members' clocks are read from Node.Seen.
 //
-// May import the root package, api, store, node/warnings, sys/pause and the standard library.
+// May import package holdfast, api, store, node/warnings, sys/pause and the standard library.
 package clock
 
 import (
@@ -13,11 +13,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/node/warnings"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/node/storage"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 func checkReplication(context.Context, Config) api.Check {

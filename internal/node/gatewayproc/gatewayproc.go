@@ -23,7 +23,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway"
 	"github.com/holdfast/holdfast/internal/gateway/trace"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
@@ -35,6 +34,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/remote"
 	"github.com/holdfast/holdfast/internal/sys/handover"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures the gateway's process. The fields mean the same as in daemon.Config, and have

@@ -8,10 +8,10 @@ import (
 	"net/http"
 	"os"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway"
 	"github.com/holdfast/holdfast/internal/gateway/cert"
 	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // ACME configures the issuer of certificates for routes with "tls: auto".

@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/gateway"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // Monitor tracks why clients cannot reach the node's services: the gateway does not run, or cannot

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"net/http"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // Router implements server.Router. It builds the gateway's route table from the state, without

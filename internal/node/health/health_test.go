@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/cert"
 	"github.com/holdfast/holdfast/internal/sys/diskspace"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestMeasure(t *testing.T) {

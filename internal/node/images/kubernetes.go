@@ -7,9 +7,9 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/kube/engine"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // Inspect implements engine.Images.

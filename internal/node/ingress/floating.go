@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // applyFloatingIPs enters the node into the election for each floating IP that it can hold, and runs the hooks of those that it holds.

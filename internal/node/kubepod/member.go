@@ -18,8 +18,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/agent/heartbeat"
 	"github.com/holdfast/holdfast/internal/container/logs"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
@@ -43,6 +41,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/remote"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // member holds the components of a member's container for one run. A change of its role or of the cluster's CA starts another.

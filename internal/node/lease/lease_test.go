@@ -12,12 +12,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agent/heartbeat"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	liveness "github.com/holdfast/holdfast/internal/plan/liveness"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // memoryFence is a heartbeat.Fence without a supervisor.

@@ -10,10 +10,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/node/health"
 	"github.com/holdfast/holdfast/internal/node/usage"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // queryTimeout limits each query of another process. If one fails, only its metrics are absent.

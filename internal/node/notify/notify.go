@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/alert"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

@@ -11,7 +11,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/node/health"
 	"github.com/holdfast/holdfast/internal/node/metrics"
 	"github.com/holdfast/holdfast/internal/node/notify"
@@ -20,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Metrics returns the handler of the node's metrics, including its gateway's. The state must be open.

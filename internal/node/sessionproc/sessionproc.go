@@ -20,7 +20,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/node/datadir"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
@@ -31,6 +30,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/remote"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/handover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures the session store's process.

@@ -12,9 +12,9 @@ import (
 	"strconv"
 	"sync/atomic"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures a Port.

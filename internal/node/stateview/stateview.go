@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/cert"
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/remote"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Worker returns the part of kv that a worker node may read and write.

@@ -3,8 +3,8 @@ package stateview
 import (
 	"context"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Static is a read-only state that never changes. It stands in for the cluster state until that is

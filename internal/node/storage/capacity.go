@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/volume/block"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A volume may be larger than the disks of its copies. Filling it would then fill several disks at once, and cost the cluster its

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/handover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // In an upgrade, the old process stops reading requests, closes its copies, and passes the FUSE connections to the new one. The

@@ -10,10 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/diskspace"
 	"github.com/holdfast/holdfast/internal/volume"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // checkEvery is how often a mounted file system is checked for errors, free space and new data.

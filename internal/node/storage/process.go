@@ -20,7 +20,6 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/node/datadir"
 	"github.com/holdfast/holdfast/internal/node/sideport"
@@ -28,6 +27,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/volume/block"
 	"github.com/holdfast/holdfast/internal/volume/fusefile"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures the storage process.

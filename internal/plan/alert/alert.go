@@ -1,5 +1,5 @@
 // Package alert decides which conditions need an operator, and which notifications a webhook is due. It is pure, like
-// package plan, which it may import besides the root package and store.
+// package plan, which it may import besides package holdfast and store.
 package alert
 
 import (
@@ -11,9 +11,9 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Names of alerts. docs/operate/monitoring.md describes each.

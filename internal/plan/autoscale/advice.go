@@ -3,7 +3,7 @@ package autoscale
 import (
 	"math"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Histogram counts values in buckets that are 5% wide. The zero value is empty.

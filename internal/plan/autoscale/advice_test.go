@@ -4,8 +4,8 @@ import (
 	"math"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestSpread(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Decision is a service's desired replica count and the reason for it.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var epoch = time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC) // a Monday

@@ -3,7 +3,7 @@ package autoscale
 import (
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Defaults returns a policy that scales between lowest and most replicas on in-flight requests,

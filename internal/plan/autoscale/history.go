@@ -3,7 +3,7 @@ package autoscale
 import (
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Sample is one measurement of a service's load.

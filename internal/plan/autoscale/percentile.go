@@ -1,6 +1,6 @@
 package autoscale
 
-import "github.com/holdfast/holdfast"
+import "github.com/holdfast/holdfast/pkg/holdfast"
 
 // Percentile returns the upper bound, in seconds, of the bucket that contains the given quantile.
 // counts is a histogram over holdfast.LatencyBounds. The result is negative if it is empty.

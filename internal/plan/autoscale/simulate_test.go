@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // fixed is a rule that always wants n.

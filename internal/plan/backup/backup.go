@@ -1,5 +1,5 @@
 // Package backup decides which nodes take, store and delete volume snapshots, according to the
-// volumes' policies. It is pure. It may import the root package, internal/store (for snapshots of
+// volumes' policies. It is pure. It may import package holdfast, internal/store (for snapshots of
 // the state), internal/plan, internal/plan/place and the standard library.
 package backup
 
@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Job is a volume with a snapshot policy.

@@ -1,5 +1,5 @@
 // Package failover decides which member of a replicated database is the primary. A replicated volume counts as a database whose
-// commits are flushes. The package is pure, knows no database engine, and imports only the root package.
+// commits are flushes. The package is pure, knows no database engine, and imports only package holdfast.
 //
 // # Safety
 //
@@ -25,7 +25,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Member is what the planner observes of one member.

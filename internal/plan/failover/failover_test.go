@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/failover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var start = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

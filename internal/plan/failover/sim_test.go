@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/plan/failover"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var (

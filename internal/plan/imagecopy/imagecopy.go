@@ -1,7 +1,7 @@
 // Package imagecopy decides which nodes copy an image, so that it survives the loss of one node without its registry. A node stores
 // only its own architecture's part of an image, so copies are counted for each architecture. The package is pure.
 //
-// It may import the root package, internal/plan/place, and internal/store (for snapshots).
+// It may import package holdfast, internal/plan/place, and internal/store (for snapshots).
 package imagecopy
 
 import (
@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const (

@@ -1,6 +1,6 @@
 // Package liveness decides which nodes are alive, and until when a node may run fenced replicas. It
 // is pure: it uses neither the network nor a clock. Times are durations on one machine's monotonic
-// clock and are never compared between machines. It imports only the root package.
+// clock and are never compared between machines. It imports only package holdfast.
 //
 // A node's witnesses are the members that grant its lease. The node sends each of them a Heartbeat
 // several times per lease. By acknowledging it, a Witness promises not to declare the node dead

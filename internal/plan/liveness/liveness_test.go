@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 const ms = time.Millisecond

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 var (

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Witness is the member's side of the protocol. It tracks the nodes' heartbeats. It is not safe for

@@ -1,5 +1,5 @@
 // Package place chooses the node for a replica and explains the choice. It is pure and imports only
-// the root package and a B-tree library.
+// package holdfast and a B-tree library.
 //
 // Choose and Explain examine every node. Index and Search make the same choice but examine only a
 // few.
@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Node is a candidate node for one service.

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func node(id string, change ...func(*place.Node)) place.Node {

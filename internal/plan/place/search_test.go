@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // anySpec returns a spec with a random mix of placement settings.

@@ -1,5 +1,5 @@
 // Package rotation decides how a rotation of the cluster's CA proceeds: which node restarts next, and when a phase is complete.
-// It is pure. May import the root package and store.
+// It is pure. May import package holdfast and store.
 package rotation
 
 import (
@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // credentialsMark serializes the start of a rotation with transactions that issue credentials.

@@ -3,9 +3,9 @@ package safety
 import (
 	"cmp"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // stranded places the replicas of node on the other nodes. It returns the keys of the services with a replica that fits nowhere.

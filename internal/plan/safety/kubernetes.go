@@ -3,7 +3,7 @@ package safety
 import (
 	"strings"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // onKubernetes predicts the faults whose outcome differs on Kubernetes. There, an agent is the pod of a member, no node can be

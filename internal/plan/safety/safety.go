@@ -2,7 +2,7 @@
 // state. It is pure. TestSafetyPredictsEachFault in test/e2e injects the faults and checks the
 // predictions.
 //
-// It may import the root package, internal/plan with imagecopy, liveness and place, and internal/store (for
+// It may import package holdfast, internal/plan with imagecopy, liveness and place, and internal/store (for
 // snapshots).
 package safety
 
@@ -11,9 +11,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/imagecopy"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Check returns ErrInvalid unless the two versions are Near.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Builds accepts any text as a node's binary. The first word is the version.

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Images holds images by name. Any name but one that starts with "absent" can be pulled.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/pkg/api"
 )
 
 // Cluster issues certificates to the users of an Agent, and serves them after Listen.

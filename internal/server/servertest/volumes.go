@@ -7,8 +7,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Volumes holds volumes by name.

@@ -5,7 +5,7 @@
 //
 //	clients of this node ─► session.Server ─► raftgroup ◄─► link ◄─► the same on the other nodes
 //
-// May import the root package, sys/{durable,epoll,pause}, store, session,
+// May import package holdfast, sys/{durable,epoll,pause}, store, session,
 // session/{raftgroup,keyspace}, the standard library, go.etcd.io/raft and golang.org/x/sys.
 package host
 
@@ -27,11 +27,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/raftgroup"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Streams between nodes.

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // A log damaged in the middle is never truncated: the member refuses to start and names the file. A

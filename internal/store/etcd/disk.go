@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/diskspace"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Disk space that is reserved or preallocated, because etcd exits the process if a write hits a

@@ -2,7 +2,7 @@
 // disk before it acknowledges them. It has no listener of its own: peer requests arrive through an
 // HTTP handler. Client uses an external etcd instead.
 //
-// May import store, sys, the root package and libraries.
+// May import store, sys, package holdfast and libraries.
 package etcd
 
 import (

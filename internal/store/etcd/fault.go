@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/zaplog"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // fault intercepts the errors on which etcd would exit the process. The goroutine that hits one

@@ -12,8 +12,8 @@ import (
 
 	"github.com/tidwall/btree"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // history is how many commits a watch may start in the past.

@@ -10,11 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
 	"github.com/holdfast/holdfast/internal/store/remote"
 	"github.com/holdfast/holdfast/internal/store/storetest"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // serve gives access to kv on a socket until the returned function is called.

@@ -7,9 +7,9 @@ import (
 	"net"
 	"sync"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Access is what the clients of Serve may do. A nil function permits everything.

@@ -13,5 +13,5 @@
 // resynchronized: it then differs from the primary only in writes that were not flushed, and any mix of those is a state that a
 // power cut could leave.
 //
-// It may import the root package, internal/sys and libraries.
+// It may import package holdfast, internal/sys and libraries.
 package block

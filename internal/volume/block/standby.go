@@ -6,7 +6,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // upstream is a standby's connection from its primary.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // routes measures the per-request cost of n routes, compared with the few that other measurements

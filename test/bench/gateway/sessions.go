@@ -6,9 +6,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // sessions measures the cost of routing owned and sticky sessions, compared with stateless

@@ -17,7 +17,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/bench/procs"
 	"github.com/holdfast/holdfast/test/bench/result"
 	"github.com/holdfast/holdfast/test/netlab"

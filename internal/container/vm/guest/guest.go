@@ -3,7 +3,7 @@
 // Package guest is the init process of a virtual machine. It runs one container with the native runtime, and serves package protocol on a
 // virtio serial port. Its root file system is the node's virtiofs share.
 //
-// May import only the root package, sys, container and its sub-packages, and libraries.
+// May import only package holdfast, sys, container and its sub-packages, and libraries.
 package guest
 
 import (
@@ -17,12 +17,12 @@ import (
 	"github.com/hashicorp/yamux"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/inspect"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 	"github.com/holdfast/holdfast/internal/sys/sockdiag"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Command is the argument with which the initramfs runs the binary.

@@ -11,9 +11,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // configureNetwork moves the VM's interface into the network namespace at path, and configures it. It does nothing if n is nil.

@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // process is the container's main process, or one started by Exec.

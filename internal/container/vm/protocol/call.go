@@ -11,7 +11,7 @@ import (
 	"sync"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Kinds of frame.

@@ -11,7 +11,7 @@ import (
 	"testing/iotest"
 	"unicode"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func serving(handle Handler) net.Conn {

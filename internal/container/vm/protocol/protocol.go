@@ -6,7 +6,7 @@
 // The guest is untrusted: it cannot start a call, and its frames are bounded. Virtual machines outlive upgrades, so changes must be
 // backward compatible.
 //
-// May import only the root package, sys/sockdiag, container and libraries.
+// May import only package holdfast, sys/sockdiag, container and libraries.
 package protocol
 
 import (
@@ -19,9 +19,9 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/sys/sockdiag"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Socket is the abstract Unix socket, in the sandbox's network namespace, on which the shim relays calls to the guest.

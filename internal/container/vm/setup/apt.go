@@ -13,8 +13,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/vm/shim"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // run runs a program in dir, and returns its standard output. An error includes its standard error.

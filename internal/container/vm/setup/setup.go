@@ -2,7 +2,7 @@
 
 // Package setup prepares a node to run virtual machines, from its distribution's packages.
 //
-// May import only the root package, sys, container and its sub-packages, and libraries.
+// May import only package holdfast, sys, container and its sub-packages, and libraries.
 package setup
 
 import (
@@ -21,7 +21,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/container/native"
@@ -29,6 +28,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/filelock"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Config configures Run.

@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/yamux"
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Machine describes a virtual machine.

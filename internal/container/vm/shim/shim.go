@@ -4,7 +4,7 @@
 // it has that process's streams, receives its signals and exits with its code. The shim stands in for the main process, and also runs QEMU
 // and virtiofsd. A relay stands in for a process started by Exec.
 //
-// May import only the root package, sys/pause, container/vm/protocol and libraries.
+// May import only package holdfast, sys/pause, container/vm/protocol and libraries.
 package shim
 
 import (
@@ -18,9 +18,9 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // The first arguments that select Run and Relay.

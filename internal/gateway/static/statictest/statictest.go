@@ -1,6 +1,6 @@
 // Package statictest writes static sites for tests.
 //
-// May import only holdfast (the root) and the standard library.
+// May import only package holdfast and the standard library.
 package statictest
 
 import (
@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Modified is the modification time of all files.
