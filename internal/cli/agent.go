@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/internal/agent/config"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/internal/agent/config"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 

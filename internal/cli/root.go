@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/holdfast/holdfast/internal/agent/config"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/compose"
-	"github.com/holdfast/holdfast/internal/node/config"
 	"github.com/holdfast/holdfast/pkg/api"
 )
 

@@ -7,22 +7,22 @@ import (
 	"strconv"
 	"syscall"
 
-	"github.com/holdfast/holdfast/internal/agent/backup"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/container/vm"
+	"github.com/holdfast/holdfast/internal/drill"
+	"github.com/holdfast/holdfast/internal/gateway/gatewayproc"
+	"github.com/holdfast/holdfast/internal/gateway/ingress"
+	"github.com/holdfast/holdfast/internal/image/manager"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network"
-	"github.com/holdfast/holdfast/internal/node/drill"
-	"github.com/holdfast/holdfast/internal/node/gatewayproc"
-	"github.com/holdfast/holdfast/internal/node/images"
-	"github.com/holdfast/holdfast/internal/node/ingress"
-	"github.com/holdfast/holdfast/internal/node/sessionproc"
-	"github.com/holdfast/holdfast/internal/node/stateview"
-	"github.com/holdfast/holdfast/internal/node/storage"
-	"github.com/holdfast/holdfast/internal/node/upgrade"
+	"github.com/holdfast/holdfast/internal/session/sessionproc"
+	"github.com/holdfast/holdfast/internal/store/stateview"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
+	"github.com/holdfast/holdfast/internal/upgrade"
+	"github.com/holdfast/holdfast/internal/volume/backup"
+	"github.com/holdfast/holdfast/internal/volume/storage"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -33,7 +33,7 @@ func (cfg Config) membership(nodeID string) membership.Config {
 		NodeID: nodeID, NodeName: cfg.NodeName, Version: Version, DataDir: cfg.DataDir,
 		EpochFile: cfg.epochFile(), SessionDir: cfg.sessionStore().Dir(),
 		Join: cfg.Join, Token: cfg.Token, Members: cfg.Members, Etcd: cfg.externalEtcd(),
-		NodePaths: []string{images.PeerPath, unroutedPath, reachesPath, backup.Path}, WorkerView: stateview.Worker, Log: cfg.Log,
+		NodePaths: []string{manager.PeerPath, unroutedPath, reachesPath, backup.Path}, WorkerView: stateview.Worker, Log: cfg.Log,
 	}
 	c.Enrolled = func() error { return cfg.gateway().InstallKey(c.ClusterDir()) }
 	return c

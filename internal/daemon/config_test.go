@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/internal/node/config"
-	"github.com/holdfast/holdfast/internal/node/datadir"
+	"github.com/holdfast/holdfast/internal/agent/config"
+	"github.com/holdfast/holdfast/internal/agent/datadir"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 	"github.com/holdfast/holdfast/test/testenv"
 )

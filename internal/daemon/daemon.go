@@ -13,15 +13,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/agent/datadir"
+	"github.com/holdfast/holdfast/internal/doctor"
+	"github.com/holdfast/holdfast/internal/gateway/gatewayproc"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network/wireguard"
-	"github.com/holdfast/holdfast/internal/node/datadir"
-	"github.com/holdfast/holdfast/internal/node/doctor"
-	"github.com/holdfast/holdfast/internal/node/gatewayproc"
-	"github.com/holdfast/holdfast/internal/node/sessionproc"
-	"github.com/holdfast/holdfast/internal/node/storage"
-	"github.com/holdfast/holdfast/internal/node/upgrade"
+	"github.com/holdfast/holdfast/internal/session/sessionproc"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/internal/upgrade"
+	"github.com/holdfast/holdfast/internal/volume/storage"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )

@@ -10,34 +10,34 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/agent"
-	"github.com/holdfast/holdfast/internal/agent/backup"
 	"github.com/holdfast/holdfast/internal/agent/heartbeat"
+	"github.com/holdfast/holdfast/internal/agent/lease"
+	"github.com/holdfast/holdfast/internal/agent/subprocess"
+	"github.com/holdfast/holdfast/internal/cluster/clock"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/container/vm"
 	"github.com/holdfast/holdfast/internal/control"
+	"github.com/holdfast/holdfast/internal/doctor"
+	"github.com/holdfast/holdfast/internal/gateway/gatewayproc"
+	"github.com/holdfast/holdfast/internal/gateway/ingress"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/image/manager"
 	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/internal/membership/peer"
+	"github.com/holdfast/holdfast/internal/monitor/usage"
 	"github.com/holdfast/holdfast/internal/network"
-	"github.com/holdfast/holdfast/internal/node/clock"
-	"github.com/holdfast/holdfast/internal/node/disaster"
-	"github.com/holdfast/holdfast/internal/node/doctor"
-	"github.com/holdfast/holdfast/internal/node/gatewayproc"
-	"github.com/holdfast/holdfast/internal/node/images"
-	"github.com/holdfast/holdfast/internal/node/ingress"
-	"github.com/holdfast/holdfast/internal/node/lease"
-	"github.com/holdfast/holdfast/internal/node/peer"
-	"github.com/holdfast/holdfast/internal/node/sessionproc"
-	"github.com/holdfast/holdfast/internal/node/storage"
-	"github.com/holdfast/holdfast/internal/node/subprocess"
-	"github.com/holdfast/holdfast/internal/node/upgrade"
-	"github.com/holdfast/holdfast/internal/node/usage"
-	"github.com/holdfast/holdfast/internal/node/volumes"
 	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/recovery/disaster"
 	"github.com/holdfast/holdfast/internal/session/host"
+	"github.com/holdfast/holdfast/internal/session/sessionproc"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/internal/upgrade"
 	"github.com/holdfast/holdfast/internal/volume"
+	"github.com/holdfast/holdfast/internal/volume/backup"
+	"github.com/holdfast/holdfast/internal/volume/operations"
+	"github.com/holdfast/holdfast/internal/volume/storage"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -57,9 +57,9 @@ type process struct {
 	heartbeat     *heartbeat.Sender
 	stopResumed   func() error // stops renewing the lease of the previous agent; nil if none was resumed
 	imageStore    *image.Store
-	images        *images.Manager
+	images        *manager.Manager
 	volumeStore   *volume.Store
-	volumes       volumes.Local
+	volumes       operations.Local
 	storage       *storage.Manager
 	backups       *backup.Manager
 	network       *network.Network
@@ -233,7 +233,7 @@ func (d *process) openImages(context.Context) (err error) {
 		return err
 	}
 	d.onClose(d.imageStore.Close)
-	d.images = images.New(images.Config{NodeID: d.node.ID, Store: d.imageStore, State: d.state, Transport: d.peerTransport, Log: d.cfg.Log})
+	d.images = manager.New(manager.Config{NodeID: d.node.ID, Store: d.imageStore, State: d.state, Transport: d.peerTransport, Log: d.cfg.Log})
 	return nil
 }
 
@@ -242,7 +242,7 @@ func (d *process) openVolumes(context.Context) (err error) {
 		return err
 	}
 	go d.volumeStore.Clear() // nothing waits for it: a large volume takes minutes
-	d.volumes = volumes.New(volumes.Config{
+	d.volumes = operations.New(operations.Config{
 		NodeID: d.node.ID, Store: d.volumeStore, State: d.state, Freezer: &d.freezer, Pauser: d.runtime,
 		Freed: func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) }, // d.agent is set later
 	})

@@ -8,19 +8,19 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast/internal/agent/backup"
+	"github.com/holdfast/holdfast/internal/agent/subprocess"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/control"
+	"github.com/holdfast/holdfast/internal/image/manager"
 	"github.com/holdfast/holdfast/internal/membership"
-	"github.com/holdfast/holdfast/internal/node/images"
-	"github.com/holdfast/holdfast/internal/node/sessionproc"
-	"github.com/holdfast/holdfast/internal/node/stateview"
-	"github.com/holdfast/holdfast/internal/node/subprocess"
-	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/session/sessionproc"
 	"github.com/holdfast/holdfast/internal/store/remote"
+	"github.com/holdfast/holdfast/internal/store/stateview"
+	"github.com/holdfast/holdfast/internal/upgrade"
+	"github.com/holdfast/holdfast/internal/volume/backup"
 )
 
 // electionTTL is how long it takes another member to replace a lost controller when the state is in
@@ -121,7 +121,7 @@ func (d *process) serve(ctx context.Context) error {
 	d.cluster.Handle(unroutedPath, http.HandlerFunc(d.serveUnrouted))
 	d.cluster.Handle(reachesPath, http.HandlerFunc(d.serveReaches))
 	group.Go(func() error { return after(ctx, func() error { return d.paths.Run(ctx) }, d.agent.Adopted()) })
-	d.cluster.Handle(images.PeerPath, d.images.PeerHandler())
+	d.cluster.Handle(manager.PeerPath, d.images.PeerHandler())
 	d.cluster.Handle(backup.Path, d.backups.Handler(membership.PeerNode))
 	group.Go(func() error { return after(ctx, func() error { return d.backups.Run(ctx) }, d.agent.Adopted()) })
 	gateway := subprocess.NewWatchdog("gateway", d.cfg.gateway().Child().Ensure, d.cfg.Log)

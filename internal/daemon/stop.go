@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/agent/subprocess"
 	"github.com/holdfast/holdfast/internal/container"
-	"github.com/holdfast/holdfast/internal/node/subprocess"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/internal/node/stateview"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
+	"github.com/holdfast/holdfast/internal/store/stateview"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 

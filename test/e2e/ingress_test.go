@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/internal/node/datadir"
+	"github.com/holdfast/holdfast/internal/agent/datadir"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/netlab"
 )

@@ -25,12 +25,21 @@ var layers = []layer{
 	{"Compose loader", []string{"internal/compose"}},
 	{"services", []string{"internal/control", "internal/agent", "internal/gateway", "internal/session", "internal/recovery", "internal/server", "internal/kube"}},
 	{"cluster membership", []string{"internal/membership"}},
-	{"node management", []string{"internal/node"}},
+	{node, []string{
+		"internal/agent/config", "internal/agent/datadir", "internal/agent/lease", "internal/agent/subprocess", "internal/cluster/clock",
+		"internal/gateway/gatewayproc", "internal/gateway/ingress", "internal/image/manager", "internal/kube/kubepod", "internal/membership/peer",
+		"internal/membership/sideport", "internal/recovery/disaster", "internal/session/sessionproc", "internal/store/stateview",
+		"internal/volume/backup", "internal/volume/operations", "internal/volume/storage",
+		"internal/doctor", "internal/drill", "internal/monitor", "internal/upgrade",
+	}},
 	{"wiring", []string{"internal/daemon"}},
 	{"API clients", []string{"internal/bench", "internal/console"}},
 	{"command line", []string{"internal/cli"}},
 	{"programs and test harnesses", []string{"cmd", "test"}},
 }
+
+// node is the layer that runs capabilities on a node. Its components may import each other.
+const node = "node"
 
 type layer struct {
 	name       string
@@ -72,13 +81,17 @@ func packages(t *testing.T) []pkg {
 	}
 }
 
-// component returns the top-level folder of a package, or the folder below internal or pkg.
+// component returns the deepest folder of a package's path that layers lists. Failing that, it returns the top-level folder, or the
+// one below internal or pkg.
 func component(path string) string {
-	parts := strings.Split(strings.TrimPrefix(strings.TrimPrefix(path, module), "/"), "/")
-	if parts[0] == "internal" || parts[0] == "pkg" {
-		return parts[0] + "/" + parts[1]
+	parts := strings.Split(strings.TrimPrefix(path, module+"/"), "/")
+	for len(parts) > 2 && layerOf(strings.Join(parts, "/")) < 0 {
+		parts = parts[:len(parts)-1]
 	}
-	return parts[0]
+	if parts[0] != "internal" && parts[0] != "pkg" {
+		return parts[0]
+	}
+	return strings.Join(parts, "/")
 }
 
 // layerOf returns the index of a component's layer, or -1.
@@ -88,7 +101,7 @@ func layerOf(component string) int {
 
 func mayImport(importer, imported string) bool {
 	from, to := component(importer), component(imported)
-	return from == to || layerOf(to) < layerOf(from)
+	return from == to || layerOf(to) < layerOf(from) || layerOf(to) == layerOf(from) && layers[layerOf(from)].name == node
 }
 
 // find returns a package by its path in the module. A rule about a package that has moved must fail, not pass.
@@ -105,6 +118,7 @@ func TestImportsPointDown(t *testing.T) {
 	for _, bad := range [][2]string{
 		{"internal/store/etcd", "internal/plan"},
 		{"internal/agent", "internal/gateway/route"},
+		{"internal/volume/block", "internal/volume/storage"},
 		{"pkg/api", "internal/sys/pause"},
 		{"internal/cli", "test/netlab"},
 	} {

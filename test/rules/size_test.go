@@ -27,6 +27,6 @@ func TestDaemonStaysWiring(t *testing.T) {
 		lines += bytes.Count(text, []byte("\n"))
 	}
 	if lines > limit {
-		t.Errorf("internal/daemon has %d lines, want at most %d: move logic to internal/node or internal/membership", lines, limit)
+		t.Errorf("internal/daemon has %d lines, want at most %d: move logic to the capability that it serves", lines, limit)
 	}
 }
