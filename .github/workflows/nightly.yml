@@ -10,7 +10,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [sim, chaos, faults, db-faults, test-e2e ALL=1]
+        target: [run SUITE=sim, run SUITE=chaos, run SUITE=faults, run SUITE=db-faults, test-e2e ALL=1]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     # The tests install Debian's packages, and create namespaces and cgroups.

@@ -24,7 +24,7 @@ const painted = "await new Promise(done => requestAnimationFrame(() => setTimeou
 // replicas are records in its store.
 func TestLargeCluster(t *testing.T) {
 	if !*measure {
-		t.Skip("run make bench-console")
+		t.Skip("make run SUITE=bench-console")
 	}
 	a := servertest.Start(t)
 	c := New(Config{Client: a.Client, Name: "large"})

@@ -31,7 +31,7 @@ var soakFor = flag.Duration("soak", 7*time.Second, "how long the soak test runs 
 
 // TestSoak starts, stops and kills replicas and changes routes under both well-behaved and
 // misbehaving clients. No well-behaved request may fail or get another's response, relayed bytes
-// may not be mixed up, memory must not grow, and nothing may leak. `make soak` runs it for half an
+// may not be mixed up, memory must not grow, and nothing may leak. `make run SUITE=soak` runs it for half an
 // hour.
 func TestSoak(t *testing.T) {
 	for _, engine := range engines {

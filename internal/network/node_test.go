@@ -121,7 +121,7 @@ func TestBesideAFirewall(t *testing.T) {
 	}
 }
 
-// TestFirewalldIsConfigured uses a fake firewall-cmd that counts its calls. make test-machines uses
+// TestFirewalldIsConfigured uses a fake firewall-cmd that counts its calls. make run SUITE=machines uses
 // the real one.
 func TestFirewalldIsConfigured(t *testing.T) {
 	if !onNode(t) {

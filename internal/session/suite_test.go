@@ -24,7 +24,7 @@ var suiteUnits = strings.Fields(`protocol keyspace scan type/string type/incr ty
 // Redis's own tests pass, except those listed with a reason in testdata/redis-suite.txt.
 func TestRedisSuite(t *testing.T) {
 	if *suiteDir == "" {
-		t.Skip("Redis' own tests are in its sources, which make redis-suite gets")
+		t.Skip("Redis' own tests are in its sources, which make run SUITE=redis-suite gets")
 	}
 	at := authenticated(t, serve(t, nil))
 	total := 0

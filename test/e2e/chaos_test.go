@@ -63,7 +63,7 @@ var chaosReplicas = map[string]int{"web": 6, "sole": 1, "room": 2}
 // the recovery times are logged.
 func TestAClusterSurvivesChaos(t *testing.T) {
 	if *chaosCount == 0 && *chaosOnly == "" {
-		t.Skip("a long fault run: make chaos")
+		t.Skip("a long fault run: make run SUITE=chaos")
 	}
 	s, whole := netlab.Cluster(t, 3), *chaosCount > 20
 	for _, n := range s.Nodes {

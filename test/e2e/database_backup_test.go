@@ -32,7 +32,7 @@ import (
 	"github.com/holdfast/holdfast/test/testenv"
 )
 
-var seaweedFS = flag.String("seaweedfs", "", "the weed program; with it, the backup tests use S3 instead of a directory; `make db-restore`")
+var seaweedFS = flag.String("seaweedfs", "", "the weed program; with it, the backup tests use S3 instead of a directory; `make run SUITE=db-restore`")
 
 const s3Key, s3Secret = "holdfast", "not-a-real-secret"
 
@@ -195,7 +195,7 @@ func TestDatabaseRestore(t *testing.T) {
 // While S3 is down, the database commits and the failure is reported. Afterwards, backups resume.
 func TestDatabaseRestoreAfterAnS3Outage(t *testing.T) {
 	if *seaweedFS == "" {
-		t.Skip("it needs an S3 server: make db-restore")
+		t.Skip("it needs an S3 server: make run SUITE=db-restore")
 	}
 	v := newOffsite(t)
 	b := v.deploy(t, three(t))
@@ -232,7 +232,7 @@ func (b *bank) switchToRestored(output string) {
 // Cluster backups and volume snapshots go to the same kind of destination, and can be restored from it.
 func TestDatabaseRestoreOfClusterAndVolumeFromS3(t *testing.T) {
 	if *seaweedFS == "" {
-		t.Skip("it needs an S3 server: make db-restore")
+		t.Skip("it needs an S3 server: make run SUITE=db-restore")
 	}
 	v, s := newOffsite(t), netlab.Cluster(t, 2)
 	old, fresh := s.Nodes[0], s.Nodes[1]

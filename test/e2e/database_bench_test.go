@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var failovers = flag.Int("failovers", 0, "number of failovers and switchovers that TestDatabaseWriteGap measures; `make db-gap`")
+var failovers = flag.Int("failovers", 0, "number of failovers and switchovers that TestDatabaseWriteGap measures; `make run SUITE=db-gap`")
 
 // debianPostgres is where Debian 12 installs PostgreSQL's programs.
 const debianPostgres = "/usr/lib/postgresql/15/bin"
@@ -49,7 +49,7 @@ func (h managedByHoldfast) switchover()          { h.run("db", "switchover") }
 // TestDatabaseWriteGap measures how long no client can commit. For Debian's PostgreSQL, it also measures Patroni.
 func TestDatabaseWriteGap(t *testing.T) {
 	if *failovers == 0 {
-		t.Skip("it is a measurement: make db-gap")
+		t.Skip("it is a measurement: make run SUITE=db-gap")
 	}
 	var report []string
 	ours := map[string]time.Duration{}

@@ -63,7 +63,7 @@ func engineOf(t *testing.T, name holdfast.DatabaseEngine) engine {
 	}
 	if name == holdfast.MySQL {
 		if *serverDir == "" {
-			t.Skip("Debian has no MySQL: make db-failover ENGINE=mysql")
+			t.Skip("Debian has no MySQL: make run SUITE=db-failover ENGINE=mysql")
 		}
 		e.image, e.process, e.save = "mysql:8.4", "mysqld", hub.SaveMySQL
 	}

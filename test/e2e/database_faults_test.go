@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	databaseFaults = flag.Int("dbfaults", 2, "number of random faults in TestDatabaseSurvivesFaults; `make db-faults`")
+	databaseFaults = flag.Int("dbfaults", 2, "number of random faults in TestDatabaseSurvivesFaults; `make run SUITE=db-faults`")
 	databaseDisk   = flag.String("dbdisk", ".", "the directory of each node's data that is on the disk that fails, such as volumes")
 	databaseSeed   = flag.Uint64("dbseed", 1, "seed of those faults")
 	databaseLong   = flag.Bool("dblong", false, "run the database tests that are too slow for CI")

@@ -43,7 +43,7 @@ const (
 // applied twice, and all sessions survive. Owned sessions keep counting.
 func TestNoSessionIsLostUnderFaults(t *testing.T) {
 	if *faultCount == 0 {
-		t.Skip("a long fault run: make faults")
+		t.Skip("a long fault run: make run SUITE=faults")
 	}
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {

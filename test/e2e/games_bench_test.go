@@ -17,13 +17,13 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var games = flag.Bool("games", false, "run the long tests and measurements of game servers; `make test-games`")
+var games = flag.Bool("games", false, "run the long tests and measurements of game servers; `make run SUITE=games`")
 
 // gameCluster returns three nodes, and another machine for the players.
 func gameCluster(t *testing.T) (s *netlab.Segment, nodes []*netlab.Node, home *netlab.Node) {
 	t.Helper()
 	if !*games {
-		t.Skip("make test-games")
+		t.Skip("make run SUITE=games")
 	}
 	s = netlab.Cluster(t, 3)
 	s.StartAgents()

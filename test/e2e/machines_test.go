@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	releases = flag.String("machines", "", "releases of Debian, such as bookworm,trixie, that TestStockMachines boots; `make test-machines`")
+	releases = flag.String("machines", "", "releases of Debian, such as bookworm,trixie, that TestStockMachines boots; `make run SUITE=machines`")
 	deb      = flag.String("deb", "", "package that TestStockMachines installs")
 )
 
@@ -36,7 +36,7 @@ type stock struct {
 // removal.
 func TestStockMachines(t *testing.T) {
 	if *releases == "" {
-		t.Skip("it takes an hour: make test-machines")
+		t.Skip("it takes an hour: make run SUITE=machines")
 	}
 	next := buildOf(t, "v0.1.0")
 	for release := range strings.SplitSeq(*releases, ",") {
@@ -74,7 +74,7 @@ func TestStockMachines(t *testing.T) {
 // A replicated volume grows, and survives a power cut, a killed storage process and a reboot on each release.
 func TestStockMachinesFailOver(t *testing.T) {
 	if *releases == "" {
-		t.Skip("it takes long: make test-machines")
+		t.Skip("it takes long: make run SUITE=machines")
 	}
 	suites := strings.Split(*releases, ",")
 	machines := netlab.BootMachines(t, slices.Repeat(suites, 3)[:3]...)

@@ -16,7 +16,7 @@ var overload = flag.Duration("overload", 0, "run TestOverloadRestartsNoDatabase 
 // every acknowledged transaction.
 func TestOverloadRestartsNoDatabase(t *testing.T) {
 	if *overload == 0 {
-		t.Skip("takes every CPU for minutes: make overload")
+		t.Skip("takes every CPU for minutes: make run SUITE=overload")
 	}
 	l := newLedger(deployPlainArcade(t, three(t).Nodes[0]))
 	before := l.waitReady("db", 1)[0]

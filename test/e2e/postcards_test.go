@@ -21,7 +21,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var firstStarts = flag.Int("starts", 2, "how often TestAnOrdinaryAppWorksTheFirstTime starts its apps from nothing; `make starts` does 20 times")
+var firstStarts = flag.Int("starts", 2, "how often TestAnOrdinaryAppWorksTheFirstTime starts its apps from nothing; `make run SUITE=starts` does 20 times")
 
 // hubImages builds images of package hub in the CLI's cache, and returns a file to import.
 func hubImages(t *testing.T, save func(ctx context.Context, cache, dir string) (string, error)) string {

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var fsyncMutants = flag.Bool("mutants", false, "run TestPowerCutFindsMissingFsyncs; `make fsync-mutants`")
+var fsyncMutants = flag.Bool("mutants", false, "run TestPowerCutFindsMissingFsyncs; `make run SUITE=fsync-mutants`")
 
 // durableWrites are scenarios that get a write acknowledged on the only node of s, cut its power, and return what was lost. Each has
 // a change to the source that removes the fsync on which it depends.
@@ -53,7 +53,7 @@ func TestPowerCutKeepsAcknowledgedWrites(t *testing.T) {
 // TestPowerCutFindsMissingFsyncs shows that the test above can fail.
 func TestPowerCutFindsMissingFsyncs(t *testing.T) {
 	if !*fsyncMutants {
-		t.Skip("it takes long: make fsync-mutants")
+		t.Skip("it takes long: make run SUITE=fsync-mutants")
 	}
 	for _, c := range durableWrites {
 		t.Run(c.name, func(t *testing.T) {

@@ -363,7 +363,7 @@ func TestBindMountBecomesAReplicatedVolume(t *testing.T) {
 // Every third fault hits while the copies still recover from the previous one.
 func TestVolumeSurvivesFaults(t *testing.T) {
 	if *volumeFaults == 0 {
-		t.Skip("a long fault run: make volume-faults")
+		t.Skip("a long fault run: make run SUITE=volume-faults")
 	}
 	l := newVolumeLab(t, threeCopies)
 	l.awaitSafe(true)

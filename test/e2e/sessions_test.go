@@ -216,7 +216,7 @@ func jumpClock(a app, n *netlab.Node, v *visitor) {
 	}
 }
 
-var agentOutage = flag.Duration("agentoutage", 0, "how long each agent stays dead in TestSessionsNeedNoAgent, one at a time; `make agent-outage`")
+var agentOutage = flag.Duration("agentoutage", 0, "how long each agent stays dead in TestSessionsNeedNoAgent, one at a time; `make run SUITE=agent-outage`")
 
 // No session request fails at any node while an agent is dead, nor when it returns.
 func TestSessionsNeedNoAgent(t *testing.T) {

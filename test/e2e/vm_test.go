@@ -20,7 +20,7 @@ var longVMs = flag.Bool("vms", false, "run the long tests of virtual machines")
 
 func longVMTest(t *testing.T) {
 	if !*longVMs {
-		t.Skip("run make test-vms")
+		t.Skip("make run SUITE=vms")
 	}
 }
 

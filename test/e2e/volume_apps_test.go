@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var volumeApps = flag.Bool("volumeapps", false, "run TestVolumeApps; `make volume-apps`")
+var volumeApps = flag.Bool("volumeapps", false, "run TestVolumeApps; `make run SUITE=volume-apps`")
 
 // storeClient uses a third-party server through the gateway of a node.
 type storeClient struct {
@@ -27,7 +27,7 @@ type storeClient struct {
 // Unmodified servers keep every acknowledged write through three power cuts of their node.
 func TestVolumeApps(t *testing.T) {
 	if !*volumeApps {
-		t.Skip("it takes long: make volume-apps")
+		t.Skip("it takes long: make run SUITE=volume-apps")
 	}
 	for name, connect := range map[string]func(*volumeLab) storeClient{
 		"gitea": giteaClient, "mongodb": mongoClient, "redis": redisClient, "wordpress": wordpressClient,

@@ -218,7 +218,7 @@ func (o *orders) leaders() string {
 // Packets between nodes take 20 ± 10 ms each way. Nothing fails over, and no node is suspected, until one is really lost.
 func TestLatencyCausesNoFailover(t *testing.T) {
 	if *latencyFor == 0 {
-		t.Skip("make latency runs this")
+		t.Skip("make run SUITE=latency runs this")
 	}
 	o := deployOrders(t)
 	measure := func(what string, each func(), d time.Duration) {

@@ -22,7 +22,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var long = flag.Bool("long", false, "run TestCompare; `make kube-compare`")
+var long = flag.Bool("long", false, "run TestCompare; `make run SUITE=kube-compare`")
 
 // contender is one way to run testdata/compare on three nodes.
 type contender struct {
@@ -37,7 +37,7 @@ var comparedRows = []string{"deploy, s", "crash recovery, s", "failed requests i
 // TestCompare runs the same app on the native engine, on Holdfast on Kubernetes, and as exported manifests.
 func TestCompare(t *testing.T) {
 	if !*long {
-		t.Skip("it takes ten minutes: make kube-compare")
+		t.Skip("it takes ten minutes: make run SUITE=kube-compare")
 	}
 	t.Setenv("MARK", rand.Text())
 	others := processes()

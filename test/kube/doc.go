@@ -1,3 +1,3 @@
 // Package kube tests Holdfast on a real Kubernetes cluster, which lab.sh starts on this machine. It never uses the user's
-// kubeconfig. Run it with make test-kube.
+// kubeconfig. Run it with make run SUITE=kube.
 package kube

@@ -43,7 +43,7 @@ import (
 )
 
 var (
-	kubernetesBin = flag.String("kubernetes", "", "directory with the programs of Kubernetes, etcd, CoreDNS and Traefik; `make test-kube`")
+	kubernetesBin = flag.String("kubernetes", "", "directory with the programs of Kubernetes, etcd, CoreDNS and Traefik; `make run SUITE=kube`")
 	namedCluster  = flag.String("cluster", "", "kubeconfig file of a cluster to use instead of the lab; the tests create and delete namespaces there")
 	namedRegistry = flag.String("registry", "", "REGISTRY/PATH that this machine can push to and the nodes of -cluster can pull from")
 )
@@ -101,7 +101,7 @@ type lab struct {
 
 func startLab(t *testing.T) lab {
 	if *kubernetesBin == "" {
-		t.Skip("it needs Kubernetes: make test-kube")
+		t.Skip("it needs Kubernetes: make run SUITE=kube")
 	}
 	if *namedCluster != "" {
 		return useCluster(t)

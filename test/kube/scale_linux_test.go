@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	kwokDir  = flag.String("kwok", "", "directory with KWOK's program and stages; `make kube-scale`")
+	kwokDir  = flag.String("kwok", "", "directory with KWOK's program and stages; `make run SUITE=kube-scale`")
 	maxScale = flag.Int("scale", 16, "largest size of TestScale: 1, 4 or 16")
 )
 
@@ -32,7 +32,7 @@ const (
 // TestScale measures the members while KWOK simulates the nodes and pods of a large app. The pods carry no traffic.
 func TestScale(t *testing.T) {
 	if *kwokDir == "" {
-		t.Skip("it takes 25 minutes: make kube-scale")
+		t.Skip("it takes 25 minutes: make run SUITE=kube-scale")
 	}
 	t.Setenv("NODE_GRACE", "2h") // KWOK misses heartbeats on a busy machine
 	l := startLab(t)

@@ -80,7 +80,7 @@ func bootMachine(t TB, suite string, options ...string) *Machine {
 	var complaint bytes.Buffer
 	qemu.Stderr = &complaint
 	if err := qemu.Start(); err != nil {
-		t.Fatalf("%v: run make setup-machines", err)
+		t.Fatalf("%v: `make run SUITE=machines` installs it", err)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -64,3 +64,32 @@ func TestFilesNamedInDocumentsExist(t *testing.T) {
 		}
 	}
 }
+
+func TestMakeTargetsNamedInDocumentsExist(t *testing.T) {
+	declares := func(file, target string) bool {
+		text, err := os.ReadFile(filepath.Join(root, file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.Contains(string(text), "\n"+target+":")
+	}
+	command := regexp.MustCompile("(?m)(?:`|^\\s*)make (run SUITE=)?([a-z0-9-]+)(?:`|$| [A-Z#]| +#)")
+	for _, doc := range documents(t) {
+		text, err := os.ReadFile(doc)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range command.FindAllStringSubmatch(string(text), -1) {
+			file, target := "Makefile", m[2]
+			if m[1] != "" {
+				file = "test/suites.mk"
+			}
+			if program, ok := strings.CutPrefix(target, "bench-"); ok && m[1] != "" && exists("test/bench/"+program) {
+				continue
+			}
+			if !declares(file, target) {
+				t.Errorf("%s names the target %s, which %s lacks", filepath.Base(doc), target, file)
+			}
+		}
+	}
+}

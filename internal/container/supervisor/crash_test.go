@@ -110,7 +110,7 @@ func (w *world) statuses() map[string]container.Status {
 	return byID
 }
 
-var kills = flag.Int("kills", 10, "at how many moments of a start TestKilledDuringAStart kills; `make test-machines` does at 100")
+var kills = flag.Int("kills", 10, "at how many moments of a start TestKilledDuringAStart kills; `make run SUITE=machines` does at 100")
 
 // After a supervisor is killed at any point during a start, the next one starts, leftovers can be
 // removed, and the image is intact.

@@ -21,7 +21,7 @@ var boot = flag.Bool("vms", false, "run the tests that boot virtual machines; th
 
 func TestContract(t *testing.T) {
 	if !*boot {
-		t.Skip("boots about 200 virtual machines: run make vm-contract")
+		t.Skip("boots about 200 virtual machines: make run SUITE=vm-contract")
 	}
 	testenv.Root(t)
 	data := t.TempDir()

@@ -8,7 +8,7 @@ import (
 	"os"
 )
 
-// Env names the file that Record appends to, one JSON object per line. `make bench` sets it.
+// Env names the file that Record appends to, one JSON object per line. `make run SUITE=bench` sets it.
 const Env = "BENCH_RESULTS"
 
 // Result is one measured value. Results with the same Workload and Unit come from one run and can

@@ -2,7 +2,7 @@
 // nodes share one disk, so that is the floor for three copies. It also runs QEMU's quorum driver and GlusterFS. It then moves a
 // large volume, and measures the storage process with idle volumes.
 //
-// It needs root, and the Debian packages that `make bench-volume` installs.
+// It needs root, and the Debian packages that `make run SUITE=bench-volume` installs.
 //
 //	go run ./test/bench/volume [-peers=false] [-move 10] [-idle 50]
 package main

@@ -1,4 +1,4 @@
-# Nearly every key that the export translates or reports. make test-kube has an API server validate the result.
+# Nearly every key that the export translates or reports. make run SUITE=kube has an API server validate the result.
 name: everything
 services:
   web:
