@@ -10,7 +10,10 @@ import (
 	"testing"
 )
 
-const module = "github.com/holdfast/holdfast"
+const (
+	module = "github.com/holdfast/holdfast"
+	domain = module + "/pkg/holdfast"
+)
 
 // layers lists the module's components from the bottom up. A package may import only its own component and lower layers.
 // Components of one layer communicate through the store or through a small interface that the caller declares.

@@ -12,7 +12,7 @@ func TestOnlyTheDomainTypesAndTheClientArePublic(t *testing.T) {
 	for _, p := range packages(t) {
 		top, _, _ := strings.Cut(component(p.ImportPath), "/")
 		private := slices.Contains([]string{"internal", "cmd", "test"}, top)
-		if !private && p.ImportPath != module+"/pkg/holdfast" && p.ImportPath != module+"/pkg/api" {
+		if !private && p.ImportPath != domain && p.ImportPath != module+"/pkg/api" {
 			t.Errorf("%s is public: move it under internal", p.ImportPath)
 		}
 	}

@@ -31,7 +31,7 @@ var indirectSettings = map[string]string{
 }
 
 // onlyInspects matches the code that checks, copies or exports settings, without giving them an effect on a node.
-var onlyInspects = regexp.MustCompile(`internal/(compose|validate|kube|bench|node/stateview)/|internal/server/(fields|redact|authorize)\.go`)
+var onlyInspects = regexp.MustCompile(`internal/(compose|validate|kube|bench|store/stateview)/|internal/server/(fields|redact|authorize)\.go`)
 
 // TestEverySettingHasAnEffect is the second half of the audit of Compose keys. TestKeysHonoured in internal/compose shows that each
 // accepted key changes the deployment. This shows that the program reads each field of a deployment.
@@ -52,7 +52,7 @@ func TestEverySettingHasAnEffect(t *testing.T) {
 		}
 		seen[typ] = true
 		for f := range fields.Fields() {
-			name := strings.TrimPrefix(typ.String(), module+".") + "." + f.Name()
+			name := strings.TrimPrefix(typ.String(), domain+".") + "." + f.Name()
 			switch listed := inertSettings[name]+indirectSettings[name] != ""; {
 			case !c.read[f] && !c.untyped[f.Name()] && !listed:
 				t.Errorf("nothing acts on %s: apply it, or make the Compose loader note that it has no effect", name)
@@ -63,7 +63,7 @@ func TestEverySettingHasAnEffect(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"Deployment", "ImageSource", "WatchRule"} {
-		visit(c.packages[module].Scope().Lookup(name).Type())
+		visit(c.packages[domain].Scope().Lookup(name).Type())
 	}
 }
 
