@@ -67,7 +67,8 @@ func keysTable() string {
 		if rest, ok := strings.CutPrefix(k.Path, "jobs.*."); ok && services[rest] && rest != "profiles" {
 			continue
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", keyName(k.Path), k.State, k.Note)
+		note := strings.ReplaceAll(k.Note, "<", `\<`) // Markdown would take <name> for an HTML tag, and hide it
+		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", keyName(k.Path), k.State, note)
 	}
 	return b.String()
 }
