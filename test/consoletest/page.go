@@ -1,4 +1,4 @@
-// Package consoletest drives the web console in a headless Chromium. Only tests import it.
+// Package consoletest drives the web console and the documentation site in a headless Chromium. Only tests import it.
 package consoletest
 
 import (
@@ -23,7 +23,7 @@ import (
 // Page is a browser tab. Its methods fail the test if they do not succeed within two minutes, or if the page throws an exception or
 // violates its content security policy.
 type Page struct {
-	// Screenshots is the directory in which Review saves them; "" for none.
+	// Screenshots is the directory in which Review and Screenshot save them; "" for none.
 	Screenshots string
 
 	t   *testing.T
@@ -139,15 +139,27 @@ func (p *Page) Fill(selector, text string) {
 	p.Type(text)
 }
 
+// Phone gives the window the size of a phone, and waits until the page fits it.
+func (p *Page) Phone() {
+	p.t.Helper()
+	run(p, chromedp.EmulateViewport(390, 844))
+	p.Wait("innerWidth === 390 && document.documentElement.scrollWidth <= 390")
+}
+
+// Desktop gives the window its initial size.
+func (p *Page) Desktop() {
+	p.t.Helper()
+	run(p, chromedp.EmulateViewport(width, height))
+}
+
 // Review checks the page with axe-core, and that it fits a phone. It then switches the theme, so that consecutive calls cover both.
 // With Screenshots, it checks and saves both themes.
 func (p *Page) Review(name string) {
 	p.t.Helper()
 	p.Wait("!having('.empty, .preview', 'Loading…') && !having('.preview', 'Planning…')")
-	run(p, chromedp.EmulateViewport(390, 844))
-	p.Wait("innerWidth === 390 && document.documentElement.scrollWidth <= 390")
-	p.screenshot(name + "-phone")
-	run(p, chromedp.EmulateViewport(width, height))
+	p.Phone()
+	p.Screenshot(name + "-phone")
+	p.Desktop()
 	if p.reviewTheme(name); p.Screenshots != "" {
 		p.reviewTheme(name)
 	}
@@ -156,7 +168,7 @@ func (p *Page) Review(name string) {
 func (p *Page) reviewTheme(name string) {
 	p.t.Helper()
 	name += "-" + p.Eval("document.documentElement.dataset.theme")
-	p.screenshot(name)
+	p.Screenshot(name)
 	if p.Eval("typeof axe") == "undefined" {
 		run(p, chromedp.Evaluate[bool](p.axeSource()+";true"))
 	}
@@ -167,7 +179,8 @@ func (p *Page) reviewTheme(name string) {
 	p.Eval(`(d => (d.theme = d.theme === 'dark' ? 'light' : 'dark', dispatchEvent(new Event('theme'))))(document.documentElement.dataset)`)
 }
 
-func (p *Page) screenshot(name string) {
+// Screenshot saves the page as name.png, if Screenshots is set.
+func (p *Page) Screenshot(name string) {
 	p.t.Helper()
 	if p.Screenshots == "" {
 		return
