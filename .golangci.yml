@@ -1,6 +1,7 @@
 version: "2"
 run:
   timeout: 20m
+  build-tags: [site]
 linters:
   default: none
   enable: [govet, staticcheck, errcheck, unused, misspell, ineffassign, bodyclose, errorlint, nolintlint]
