@@ -77,5 +77,8 @@ check: build ## run gofmt, golangci-lint (which includes go vet) and actionlint,
 fmt: ## format all code
 	gofmt -w .
 
+docs: ## build the documentation site, and serve it on localhost:3000; needs micromamba and npm
+	./scripts/site serve
+
 run: ## list the long test suites and the benchmarks; SUITE=name runs one
 	@$(MAKE) --no-print-directory -f test/suites.mk $(or $(SUITE),help)
