@@ -7,18 +7,18 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast/holdfast/internal/agent/config"
-	"github.com/holdfast/holdfast/internal/cli"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/image/build"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// buildImage adapts package image/build for the CLI.
-func buildImage(ctx context.Context, src holdfast.ImageSource, b cli.BuildOptions) (cli.Built, error) {
+// buildImage adapts package image/build to deploy.Builder.
+func buildImage(ctx context.Context, src holdfast.ImageSource, b deploy.BuildOptions) (deploy.Built, error) {
 	cache, err := cacheDir()
 	if err != nil {
-		return cli.Built{}, err
+		return deploy.Built{}, err
 	}
 	var asking error
 	digest := func(ref string) string {
@@ -43,13 +43,13 @@ func buildImage(ctx context.Context, src holdfast.ImageSource, b cli.BuildOption
 		err = asking
 	}
 	if err != nil || built.Path == "" {
-		return cli.Built{Ref: built.Ref}, err
+		return deploy.Built{Ref: built.Ref}, err
 	}
 	tar, err := os.Open(built.Path)
 	if err != nil {
-		return cli.Built{}, fmt.Errorf("open built image: %w", err)
+		return deploy.Built{}, fmt.Errorf("open built image: %w", err)
 	}
-	return cli.Built{Ref: built.Ref, Tar: tar}, nil
+	return deploy.Built{Ref: built.Ref, Tar: tar}, nil
 }
 
 // credentials reads the user's Docker configuration.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/bench"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 )
 
 // benchDefault is the Compose file that is measured if no service is named.
@@ -54,7 +55,7 @@ func (a *app) benchIsolationCommand() *cobra.Command {
 			if f.clean {
 				screen := a.show("bench")
 				defer screen.close()
-				return bench.Clean(cmd.Context(), a.api(), screen.task)
+				return bench.Clean(cmd.Context(), a.api(), benchProgress(screen))
 			}
 			f.Service = strings.Join(names, "")
 			if err := f.parse(); err != nil {
@@ -128,23 +129,22 @@ func (a *app) benchIsolation(ctx context.Context, f benchFlags) (*bench.Report, 
 	}
 	screen := a.show("bench " + f.Service)
 	defer screen.close()
-	if err := a.images(ctx, screen, p, upFlags{}); err != nil {
+	if err := a.deployer(screen).Prepare(ctx, p, deploy.Options{}); err != nil {
 		return nil, err
 	}
-	if err := a.sendFiles(ctx, screen, p, upFlags{}); err != nil {
-		return nil, err
-	}
-	return bench.Isolation(ctx, a.api(), p.Deployment, node, f.Options, screen.task)
+	return bench.Isolation(ctx, a.api(), p.Deployment, node, f.Options, benchProgress(screen))
 }
 
-// task implements bench.Progress.
-func (l *live) task(name string) (step func(string), done func(error)) {
-	change := l.start(name)
-	return func(detail string) { change(func(j *job) { j.detail = detail }) }, func(err error) {
-		if errors.Is(err, context.Canceled) {
-			err = errStopped
+// benchProgress shows a benchmark's tasks on screen.
+func benchProgress(screen *live) bench.Progress {
+	return func(name string) (step func(string), done func(error)) {
+		task := screen.Start(name)
+		return func(detail string) { task.Update(detail, 0, 0) }, func(err error) {
+			if errors.Is(err, context.Canceled) {
+				err = deploy.ErrStopped
+			}
+			task.Finish(deploy.Result{Err: err})
 		}
-		l.finish(change, "", err)
 	}
 }
 

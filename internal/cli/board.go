@@ -1,13 +1,13 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -58,7 +58,7 @@ func (b *progressView) lines(st style, now time.Time, frame, width, height int) 
 func (j *job) line(st style, now time.Time, frame int) string {
 	mark, until, detail := st.yellow(spin(frame)), now, j.detail
 	switch {
-	case errors.Is(j.err, errStopped):
+	case errors.Is(j.err, deploy.ErrStopped):
 		mark, until, detail = st.dim("–"), j.finished, "stopped"
 	case j.err != nil:
 		mark, until, detail = st.red("✘"), j.finished, st.red(j.err.Error())
@@ -182,20 +182,9 @@ func (b *progressView) facts() []fact {
 	return out
 }
 
-// errStopped marks a job that was canceled, by the user or because another job failed.
-var errStopped = errors.New("stopped")
-
-// jobError returns the error to display for a job: errStopped if it failed after ctx was canceled.
-func jobError(ctx context.Context, err error) error {
-	if err != nil && ctx.Err() != nil {
-		return errStopped
-	}
-	return err
-}
-
 func (j *job) fact() string {
 	switch {
-	case errors.Is(j.err, errStopped):
+	case errors.Is(j.err, deploy.ErrStopped):
 		return j.name + ": stopped"
 	case j.err != nil:
 		return j.name + ": failed after " + age(j.finished.Sub(j.started)) // the command prints the error itself when it exits

@@ -111,7 +111,7 @@ func (a *app) noteChangedFiles(ctx context.Context, services []string) {
 		return // a restart needs no Compose file
 	}
 	if a.currentKubernetes() == nil {
-		_, _ = a.packFiles(ctx, p) // up reports what cannot be copied
+		_, _ = a.deployer(nil).PackFiles(ctx, p) // up reports what cannot be copied
 	}
 	for _, spec := range p.Deployment.Services {
 		if len(spec.Files) == 0 || len(services) > 0 && !slices.Contains(services, spec.Name) {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -50,9 +51,9 @@ func newRig(t *testing.T) *rig {
 			p.Deployment.Services = append([]holdfast.Spec(nil), p.Deployment.Services...)
 			return &p, nil
 		},
-		Build: func(_ context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error) {
+		Build: func(_ context.Context, src holdfast.ImageSource, b deploy.BuildOptions) (deploy.Built, error) {
 			b.Progress("step 1")
-			return Built{Ref: src.Ref + ":built", Tar: io.NopCloser(strings.NewReader("tar of " + src.Ref))}, nil
+			return deploy.Built{Ref: src.Ref + ":built", Tar: io.NopCloser(strings.NewReader("tar of " + src.Ref))}, nil
 		},
 	}
 	t.Chdir(t.TempDir())

@@ -16,6 +16,7 @@ import (
 	"github.com/fsnotify/fsnotify"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/pkg/api"
@@ -125,8 +126,8 @@ func TestUpNoBuild(t *testing.T) {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 	r.ok("build")
-	r.env.Build = func(context.Context, holdfast.ImageSource, BuildOptions) (Built, error) {
-		return Built{}, errors.New("it is built")
+	r.env.Build = func(context.Context, holdfast.ImageSource, deploy.BuildOptions) (deploy.Built, error) {
+		return deploy.Built{}, errors.New("it is built")
 	}
 	r.ok("up", "--no-build")
 	if out := r.ok("up", "--no-build", "-d"); out != "Nothing to change.\n" {
@@ -257,7 +258,7 @@ func TestBuildArgs(t *testing.T) {
 	r.vars["HERE"] = "env"
 	build := r.env.Build
 	var got holdfast.BuildSource
-	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error) {
+	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b deploy.BuildOptions) (deploy.Built, error) {
 		got = *src.Build
 		return build(ctx, src, b)
 	}
@@ -332,8 +333,8 @@ func TestWatch(t *testing.T) {
 	r.agent.World.Run(t)
 	r.project = arcade("nginx:1.27")
 	builds := atomic.Int32{}
-	r.env.Build = func(_ context.Context, src holdfast.ImageSource, _ BuildOptions) (Built, error) {
-		return Built{Ref: src.Ref + ":built", Tar: io.NopCloser(strings.NewReader(fmt.Sprint(builds.Add(1))))}, nil
+	r.env.Build = func(_ context.Context, src holdfast.ImageSource, _ deploy.BuildOptions) (deploy.Built, error) {
+		return deploy.Built{Ref: src.Ref + ":built", Tar: io.NopCloser(strings.NewReader(fmt.Sprint(builds.Add(1))))}, nil
 	}
 	here, there := t.TempDir(), t.TempDir()
 	put := func(name, text string) { // atomically, so that no batch sees a partial file

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -76,9 +77,9 @@ func (a *app) configText(ctx context.Context, f configFlags, p *compose.Project)
 	asJSON := a.json || f.format == "json"
 	switch d := &p.Deployment; {
 	case f.networks:
-		lines = sortedKeys(d.Networks)
+		lines = slices.Sorted(maps.Keys(d.Networks))
 	case f.volumes:
-		lines = sortedKeys(d.Volumes)
+		lines = slices.Sorted(maps.Keys(d.Volumes))
 	case f.profiles:
 		lines = p.Profiles()
 	case f.environment:

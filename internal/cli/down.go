@@ -3,12 +3,14 @@ package cli
 import (
 	"context"
 	"errors"
+	"maps"
 	"path"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -71,8 +73,8 @@ func (a *app) down(ctx context.Context, name string, f downFlags) error {
 		return a.printChanges(ctx, changes, "Nothing to remove.")
 	}
 	screen := a.show(name)
-	screen.known(before)
-	err = a.awaitGone(ctx, screen, name)
+	screen.known(before, false)
+	err = a.deployer(screen).WaitForRemoval(ctx, name)
 	if err == nil && f.volumes {
 		err = a.deleteVolumes(ctx, screen, before)
 	}
@@ -90,20 +92,6 @@ func (a *app) down(ctx context.Context, name string, f downFlags) error {
 	return nil
 }
 
-func (a *app) awaitGone(ctx context.Context, screen *live, name string) error {
-	for v, err := range a.api().WatchApp(ctx, name, 0) {
-		if errors.Is(err, holdfast.ErrNotFound) {
-			return nil // gone before it could be watched
-		}
-		if err != nil {
-			return err
-		}
-		screen.update(func(b *progressView) { b.view = &v })
-	}
-	screen.update(func(b *progressView) { b.view = nil })
-	return nil
-}
-
 // deleteVolumes removes the volumes of an app after down. It skips external volumes and those that
 // were never created.
 func (a *app) deleteVolumes(ctx context.Context, screen *live, before api.AppView) error {
@@ -111,18 +99,18 @@ func (a *app) deleteVolumes(ctx context.Context, screen *live, before api.AppVie
 	if err != nil {
 		return err
 	}
-	for _, key := range sortedKeys(before.Volumes) {
+	for _, key := range slices.Sorted(maps.Keys(before.Volumes)) {
 		if v := before.Volumes[key]; !v.External {
 			names = append(names, v.Name)
 		}
 	}
 	for _, name := range names {
-		change := screen.start("delete volume " + name)
+		task := screen.Start("delete volume " + name)
 		err := a.api().RemoveVolume(ctx, name)
 		if errors.Is(err, holdfast.ErrNotFound) {
 			err = nil
 		}
-		screen.finish(change, "", err)
+		task.Finish(deploy.Result{Err: err})
 		if err != nil {
 			return err
 		}
@@ -155,7 +143,7 @@ func (a *app) deleteImages(ctx context.Context, screen *live, before api.AppView
 			continue
 		}
 		done[s.Image] = true
-		change := screen.start("remove image " + shortImage(s.Image))
+		task := screen.Start("remove image " + shortImage(s.Image))
 		ref := s.Image
 		if name, _, _ := strings.Cut(ref, "@"); !strings.HasPrefix(ref, image.LocalHost+"/") && strings.Contains(path.Base(name), ":") {
 			ref = name // removing by digest would drop all of the image's tags, including the user's
@@ -165,7 +153,7 @@ func (a *app) deleteImages(ctx context.Context, screen *live, before api.AppView
 		if errors.Is(err, holdfast.ErrConflict) || errors.Is(err, holdfast.ErrNotFound) {
 			detail, err = "left: "+err.Error(), nil
 		}
-		screen.finish(change, detail, err)
+		task.Finish(deploy.Result{Detail: detail, Err: err})
 		if err != nil {
 			return err
 		}

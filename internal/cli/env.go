@@ -9,6 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -23,9 +24,8 @@ type Env struct {
 
 	// Load reads the Compose files.
 	Load func(ctx context.Context, opt compose.Options) (*compose.Project, error)
-	// Build builds an image from src and returns its reference and a tar to import. The tar is nil
-	// if the image already exists.
-	Build func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error)
+	// Build builds images.
+	Build deploy.Builder
 	// Credentials returns the credentials for ref's registry from the user's Docker configuration,
 	// or nil.
 	Credentials func(ctx context.Context, ref string) (api.RegistryAuth, error)
@@ -61,28 +61,6 @@ type Env struct {
 	OS string
 	// Version of the program.
 	Version string
-}
-
-// BuildOptions of one image.
-type BuildOptions struct {
-	// Digest returns the digest of the agent's image named ref, or "" if there is none. It lets the
-	// build be skipped.
-	Digest func(ctx context.Context, ref string) (string, error)
-	// Registry is the host:port, without TLS, at which local builders can pull the agent's images,
-	// or "" if they cannot.
-	Registry string
-	// Arch is the architecture to build for, as GOARCH.
-	Arch string
-	// Always forces a build even if the image exists.
-	Always bool
-	// Progress takes lines of the builder's output.
-	Progress func(line string)
-}
-
-// Built is an image made from a source.
-type Built struct {
-	Ref string        // with its tag
-	Tar io.ReadCloser // to import; nil when the agent has it
 }
 
 // Spawned is a process that was started detached.

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/sys/suggest"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -61,6 +62,9 @@ func exitCode(err error) int {
 	}
 	if errors.As(err, &exit) {
 		return exit.code
+	}
+	if _, ok := errors.AsType[*deploy.RolloutError](err); ok {
+		return exitRollout
 	}
 	if errors.Is(err, context.Canceled) {
 		return exitInterrupted

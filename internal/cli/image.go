@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -154,7 +155,7 @@ func (a *app) pullEach(ctx context.Context, title string, refs []string, policy 
 	screen := a.show(title)
 	images := []api.Image{}
 	for _, ref := range refs {
-		img, err := a.pull(ctx, screen, ref, api.PullOptions{Policy: policy}, func(err error) error { return err })
+		img, err := a.deployer(screen).Pull(ctx, ref, policy)
 		if err != nil {
 			screen.close()
 			return err
@@ -203,9 +204,7 @@ func (a *app) imageImportCommand() *cobra.Command {
 				in = f
 			}
 			screen := a.show("images")
-			change := screen.start("import " + given[0])
-			img, err := a.sendImage(cmd.Context(), ref, false, in, change)
-			screen.finish(change, size(img.SizeBytes), err)
+			img, err := a.deployer(screen).Import(cmd.Context(), given[0], ref, in)
 			screen.close()
 			if err != nil {
 				return err
@@ -237,7 +236,7 @@ func (a *app) buildCommand() *cobra.Command {
 				return err
 			}
 			a.quiet = a.quiet || f.quiet
-			if err := a.buildAll(cmd.Context(), p, upFlags{build: f.noCache || f.pull}); err != nil || !f.push {
+			if err := a.buildAll(cmd.Context(), p, deploy.Options{Rebuild: f.noCache || f.pull}); err != nil || !f.push {
 				return err
 			}
 			return a.pushAll(cmd.Context(), p, false)
@@ -278,14 +277,14 @@ func (f *buildFlags) apply(a *app, p *compose.Project) error {
 	return nil
 }
 
-func (a *app) buildAll(ctx context.Context, p *compose.Project, f upFlags) error {
+func (a *app) buildAll(ctx context.Context, p *compose.Project, opt deploy.Options) error {
 	if len(p.Sources) == 0 {
 		return holdfast.Errorf(holdfast.ErrNotFound, "no service of %s has a build section: all images come from registries", p.Name)
 	}
 	screen := a.show(p.Name)
 	refs := map[string]string{}
-	for _, service := range sortedKeys(p.Sources) {
-		ref, err := a.buildImage(ctx, screen, service, p.Sources[service], f)
+	for _, service := range slices.Sorted(maps.Keys(p.Sources)) {
+		ref, err := a.deployer(screen).Build(ctx, service, p.Sources[service], opt)
 		if err != nil {
 			screen.close()
 			return err
@@ -296,7 +295,7 @@ func (a *app) buildAll(ctx context.Context, p *compose.Project, f upFlags) error
 	if a.json {
 		return a.printJSON(refs)
 	}
-	for _, service := range sortedKeys(refs) {
+	for _, service := range slices.Sorted(maps.Keys(refs)) {
 		a.printf("%s\n", refs[service])
 	}
 	return nil
@@ -331,7 +330,7 @@ func (a *app) pushCommand() *cobra.Command {
 // pushAll pushes each service's latest build under those of its names that include a registry.
 func (a *app) pushAll(ctx context.Context, p *compose.Project, lenient bool) error {
 	var refs []string
-	for _, service := range sortedKeys(p.Sources) {
+	for _, service := range slices.Sorted(maps.Keys(p.Sources)) {
 		src := p.Sources[service]
 		for _, name := range src.Names() {
 			if !strings.HasPrefix(name, image.LocalHost+"/") && !slices.Contains(refs, name) {
@@ -345,16 +344,7 @@ func (a *app) pushAll(ctx context.Context, p *compose.Project, lenient bool) err
 	screen := a.show(p.Name)
 	defer screen.close()
 	for _, ref := range refs {
-		change := screen.start("push " + ref)
-		layers := map[string]api.PullProgress{}
-		err := a.api().Push(ctx, ref, a.credentials(ctx, ref), func(p api.PullProgress) {
-			change(func(j *job) {
-				layers[p.Layer] = p
-				j.detail, j.current, j.total = pullState(layers, p)
-			})
-		})
-		screen.finish(change, "", jobError(ctx, err))
-		if err != nil && !lenient {
+		if err := a.deployer(screen).Push(ctx, ref); err != nil && !lenient {
 			return err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -124,14 +125,14 @@ func TestOneMissingImageStopsTheOthers(t *testing.T) {
 	r.project = arcade("nginx:1.27")
 	r.project.Sources = map[string]holdfast.ImageSource{"api": {Ref: "slow"}, "web": {Ref: "bad"}}
 	begun := make(chan struct{})
-	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, _ BuildOptions) (Built, error) {
+	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, _ deploy.BuildOptions) (deploy.Built, error) {
 		if src.Ref == "bad" {
 			<-begun
-			return Built{}, holdfast.Errorf(holdfast.ErrInvalid, "no source")
+			return deploy.Built{}, holdfast.Errorf(holdfast.ErrInvalid, "no source")
 		}
 		close(begun)
 		<-ctx.Done()
-		return Built{}, context.Cause(ctx)
+		return deploy.Built{}, context.Cause(ctx)
 	}
 	got := r.run("up")
 	if got.code != exitUsage || !strings.Contains(got.errout, "build api: stopped") || !strings.Contains(got.errout, "build web: failed") {
@@ -147,7 +148,7 @@ func TestEqualImagesAreBuiltOnce(t *testing.T) {
 	src := holdfast.ImageSource{Ref: "shop/app", Name: "shop/app", Build: &holdfast.BuildSource{Context: "/src"}}
 	r.project.Sources = map[string]holdfast.ImageSource{"api": src, "web": src}
 	build, builds := r.env.Build, atomic.Int32{}
-	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error) {
+	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b deploy.BuildOptions) (deploy.Built, error) {
 		builds.Add(1)
 		return build(ctx, src, b)
 	}
@@ -188,9 +189,9 @@ func TestUpRepeatsAnInterruptedUpload(t *testing.T) {
 	if err := os.WriteFile("image.tar", []byte("the whole image"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.env.Build = func(_ context.Context, src holdfast.ImageSource, _ BuildOptions) (Built, error) {
+	r.env.Build = func(_ context.Context, src holdfast.ImageSource, _ deploy.BuildOptions) (deploy.Built, error) {
 		tar, err := os.Open("image.tar")
-		return Built{Ref: src.Ref + ":built", Tar: tar}, err
+		return deploy.Built{Ref: src.Ref + ":built", Tar: tar}, err
 	}
 	r.breakFirstUpload()
 	r.ok("up")

@@ -122,14 +122,14 @@ func (a *app) jobRun(ctx context.Context, job string, detach bool) error {
 	if detach {
 		return a.printChanges(ctx, changes, "Nothing to run.")
 	}
-	run, err := a.awaitRun(ctx, name, job, changes.Revision, before, func(r api.ReplicaView) bool { return true })
+	run, err := a.deployer(nil).WaitForReplica(ctx, name, job, changes.Revision, before, func(r api.ReplicaView) bool { return true })
 	if err != nil {
 		return err
 	}
 	if err := a.printRun(ctx, name, run.ID); err != nil {
 		return err
 	}
-	run, err = a.awaitRun(ctx, name, job, changes.Revision, before, func(r api.ReplicaView) bool {
+	run, err = a.deployer(nil).WaitForReplica(ctx, name, job, changes.Revision, before, func(r api.ReplicaView) bool {
 		return r.ID == run.ID && r.Status.State.Ended()
 	})
 	if err != nil {
@@ -139,34 +139,6 @@ func (a *app) jobRun(ctx context.Context, job string, detach bool) error {
 		return &exitError{max(run.Status.ExitCode, 1), "job " + job + " failed: " + reasonOf(run)}
 	}
 	return nil
-}
-
-// awaitRun waits for a new replica that satisfies wanted.
-func (a *app) awaitRun(ctx context.Context, app, job string, revision int64, before api.ServiceView, wanted func(api.ReplicaView) bool) (api.ReplicaView, error) {
-	old := map[string]bool{}
-	for _, r := range before.Replicas {
-		old[r.ID] = true
-	}
-	for v, err := range a.api().WatchApp(ctx, app, revision) {
-		if err != nil {
-			return api.ReplicaView{}, err
-		}
-		for _, s := range v.Services {
-			if s.Name != job {
-				continue
-			}
-			for _, r := range s.Replicas {
-				if !old[r.ID] && wanted(r) {
-					return r, nil
-				}
-			}
-			if s.Backoff.Lost {
-				lost := api.RolloutFailure{Service: s.Name, Message: "service " + s.Name + ": " + s.Backoff.Reason}
-				return api.ReplicaView{}, a.rolloutError(ctx, v, []api.RolloutFailure{lost})
-			}
-		}
-	}
-	return api.ReplicaView{}, holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed while job %s was running", app, job)
 }
 
 // printRun prints a run's output until it ends.

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/kube"
 	"github.com/holdfast/holdfast/internal/kube/render"
@@ -111,7 +112,7 @@ func (a *app) kubeExport(ctx context.Context, opt kube.ExportOptions, output str
 	opt.Published = func(where string) { a.note("published %s", where) }
 	opt.Build = func(ctx context.Context, service string, src holdfast.ImageSource) (io.ReadCloser, error) {
 		a.note("building %s", service)
-		built, err := a.Build(ctx, src, BuildOptions{Arch: opt.Arch})
+		built, err := a.Build(ctx, src, deploy.BuildOptions{Arch: opt.Arch})
 		return built.Tar, err
 	}
 	if output != "" && output != "-" {

@@ -16,7 +16,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/holdfast/holdfast/internal/cluster"
-	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/kube"
 	"github.com/holdfast/holdfast/internal/kube/client"
@@ -324,21 +323,4 @@ func (a *app) currentKubernetes() *cluster.Kubernetes {
 		return nil // the first request reports it
 	}
 	return saved.Kubernetes
-}
-
-// adapt prepares a project for the engine of the selected cluster.
-func (a *app) adapt(ctx context.Context, p *compose.Project, dryRun bool) error {
-	at := a.currentKubernetes()
-	if at == nil {
-		return nil
-	}
-	notes, err := kube.Adapt(p)
-	if p.Notes = append(p.Notes, notes...); err != nil || dryRun {
-		return err
-	}
-	in, err := openInstallation(*at)
-	if err != nil {
-		return err
-	}
-	return in.Grant(ctx, p.Name)
 }

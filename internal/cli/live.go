@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
 )
 
@@ -74,29 +75,50 @@ func (l *live) update(change func(b *progressView)) {
 	l.printFactsLocked(routineDelay)
 }
 
-// known marks the state in v as already printed, so that the plain log only shows changes.
-func (l *live) known(v api.AppView) {
+// known marks the state in v as already printed, so that the plain log only shows changes. detached is whether the command waits
+// only until replicas have started.
+func (l *live) known(v api.AppView, detached bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	old := progressView{view: &v}
 	for _, f := range old.facts() {
 		l.told[f.key] = f.text
 	}
+	l.view.detached = detached
 }
 
-// start adds a job and returns a function that updates it.
-func (l *live) start(name string) func(change func(*job)) {
+// Start implements deploy.Progress. It adds a line for a task.
+func (l *live) Start(name string) deploy.Task {
 	j := &job{name: name}
 	l.update(func(b *progressView) {
 		j.started = l.now()
 		b.jobs = append(b.jobs, j)
 	})
-	return func(change func(*job)) { l.update(func(*progressView) { change(j) }) }
+	return runningJob{l, j}
 }
 
-// finish ends a job with err or detail.
-func (l *live) finish(change func(func(*job)), detail string, err error) {
-	change(func(j *job) { j.finished, j.detail, j.err = l.now(), detail, err })
+// Show implements deploy.Progress. It displays the services of v.
+func (l *live) Show(v *api.AppView) {
+	l.update(func(b *progressView) { b.view = v })
+}
+
+// runningJob implements deploy.Task.
+type runningJob struct {
+	display *live
+	job     *job
+}
+
+func (r runningJob) Update(step string, current, total int64) {
+	r.display.update(func(*progressView) { r.job.detail, r.job.current, r.job.total = step, current, total })
+}
+
+func (r runningJob) Finish(result deploy.Result) {
+	if result.Image != nil {
+		result.Detail = size(result.Image.SizeBytes)
+	}
+	r.display.update(func(*progressView) {
+		r.job.finished, r.job.detail, r.job.err = r.display.now(), result.Detail, result.Err
+	})
 }
 
 func (l *live) drawLocked() {

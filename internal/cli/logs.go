@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -97,7 +98,7 @@ func (a *app) warnOfDeadNodes(ctx context.Context, app string, req api.LogsReque
 			}
 		}
 		if len(missing) > 0 {
-			a.note("%s node %s is dead: the logs that %s wrote there are missing", a.errStyle().yellow("warning:"), n.Name, strings.Join(sortedKeys(missing), ", "))
+			a.note("%s node %s is dead: the logs that %s wrote there are missing", a.errStyle().yellow("warning:"), n.Name, strings.Join(slices.Sorted(maps.Keys(missing)), ", "))
 		}
 	}
 }
@@ -245,7 +246,7 @@ func (p *logPrinter) line(l api.LogLine) string {
 
 // flush prints any incomplete lines.
 func (p *logPrinter) flush() error {
-	for _, key := range sortedKeys(p.parts) {
+	for _, key := range slices.Sorted(maps.Keys(p.parts)) {
 		if _, err := io.WriteString(p.out, p.parts[key]+"\n"); err != nil {
 			return err
 		}

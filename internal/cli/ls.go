@@ -3,6 +3,8 @@ package cli
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -81,7 +83,7 @@ func appStatus(v api.AppView, all bool) (text string, runs bool) {
 		}
 	}
 	var out []string
-	for _, state := range sortedKeys(count) {
+	for _, state := range slices.Sorted(maps.Keys(count)) {
 		out = append(out, fmt.Sprintf("%s(%d)", state, count[state]))
 	}
 	return strings.Join(out, ", "), count["created"]+count["running"]+count["unknown"] > 0

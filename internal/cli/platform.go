@@ -2,8 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
-	"fmt"
 	"runtime"
 	"slices"
 	"strings"
@@ -62,26 +60,4 @@ func needsLinux(what string) error {
 	return holdfast.Errorf(holdfast.ErrUnsupported, "%s needs Linux; on this system holdfast is a client of a remote cluster\n"+
 		"  set up a server:          holdfast node add user@host\n"+
 		"  use an existing cluster:  holdfast context add, then holdfast context use", what)
-}
-
-// clusterArch returns the architecture, as GOARCH, of the node that commands go to. That node
-// refuses images for any other.
-func (a *app) clusterArch(ctx context.Context) (string, error) {
-	if a.agentIsLocal() {
-		return runtime.GOARCH, nil
-	}
-	info, err := a.api().Info(ctx)
-	if err != nil {
-		return "", err
-	}
-	nodes, err := a.api().Nodes(ctx)
-	if err != nil {
-		return "", fmt.Errorf("get the cluster's architecture: %w", err)
-	}
-	for _, n := range nodes {
-		if n.ID == info.Node && n.Arch != "" {
-			return n.Arch, nil
-		}
-	}
-	return runtime.GOARCH, nil // the node has not reported one
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -45,7 +46,7 @@ func TestClientBuildsForTheClustersArchitecture(t *testing.T) {
 		platform = opt.Platform()
 		return load(ctx, opt)
 	}
-	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error) {
+	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b deploy.BuildOptions) (deploy.Built, error) {
 		arch = b.Arch
 		return build(ctx, src, b)
 	}

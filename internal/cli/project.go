@@ -36,7 +36,7 @@ func (a *app) loadOptions(ctx context.Context) compose.Options {
 	opt := a.load
 	opt.Env = os.Environ()
 	opt.Platform = func() string {
-		arch, err := a.clusterArch(ctx)
+		arch, err := a.deployer(nil).Arch(ctx)
 		if err != nil {
 			return "" // config needs no cluster, and other commands report the error themselves
 		}

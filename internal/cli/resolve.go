@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -43,7 +45,7 @@ func appsOf(replicas []api.ReplicaView) []string {
 	for _, r := range replicas {
 		apps[r.App] = true
 	}
-	return sortedKeys(apps)
+	return slices.Sorted(maps.Keys(apps))
 }
 
 // rank orders the replicas that match a name: ready ones first, then newest first.

@@ -14,6 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/agent/config"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
+	"github.com/holdfast/holdfast/internal/kube"
 	"github.com/holdfast/holdfast/pkg/api"
 )
 
@@ -48,7 +50,7 @@ type app struct {
 	noColor bool
 	quiet   bool // no progress is shown
 	plain   bool // progress is a log, on a terminal too
-	most    int  // concurrent image pulls and builds; 0 means parallelImages
+	most    int  // concurrent image pulls and builds; 0 means the default
 	load    compose.Options
 	naming  *pflag.FlagSet // the flags that name an app
 
@@ -258,3 +260,28 @@ func (a *app) style(w io.Writer) style {
 
 func (a *app) errStyle() style { return a.style(a.Stderr) }
 func (a *app) outStyle() style { return a.style(a.Stdout) }
+
+// credentials returns the user's credentials for ref's registry. If they cannot be read, it warns and returns none: the pull may
+// need none, or the agent may have its own.
+func (a *app) credentials(ctx context.Context, ref string) api.RegistryAuth {
+	if a.Credentials == nil {
+		return api.RegistryAuth{}
+	}
+	auth, err := a.Credentials(ctx, ref)
+	if err != nil {
+		a.note("%s pull %s without your credentials: %v", a.errStyle().yellow("note:"), ref, err)
+		return api.RegistryAuth{}
+	}
+	return auth
+}
+
+// deployer returns a Deployer for the selected cluster that reports to progress.
+func (a *app) deployer(progress deploy.Progress) *deploy.Deployer {
+	d := &deploy.Deployer{
+		Client: a.api(), Local: a.agentIsLocal(), Builder: a.Build, Credentials: a.credentials, Parallel: a.most, Progress: progress,
+	}
+	if at := a.currentKubernetes(); at != nil {
+		d.Kubernetes = func() (*kube.Installation, error) { return openInstallation(*at) }
+	}
+	return d
+}

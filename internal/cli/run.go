@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -80,7 +81,7 @@ func (a *app) run(ctx context.Context, f runFlags, service string, command []str
 	if err := a.ensureAgent(ctx); err != nil {
 		return err
 	}
-	before, err := a.before(ctx, p.Name)
+	before, err := a.deployer(nil).Current(ctx, p.Name)
 	if err != nil {
 		return err
 	}
@@ -169,7 +170,7 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 		}
 	}
 	var entries []string
-	for _, key := range sortedKeys(keys) {
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		value, err := json.Marshal(keys[key]) // JSON is valid YAML
 		if err != nil {
 			return nil, err
@@ -213,26 +214,18 @@ func (f *runFlags) apply(spec *holdfast.Spec) {
 
 // startOneOff deploys the run with what it depends on, and returns its replica once that waits for its command.
 func (a *app) startOneOff(ctx context.Context, screen *live, p *compose.Project, f runFlags, before api.AppView) (string, error) {
-	if err := a.adapt(ctx, p, false); err != nil {
-		return "", err
-	}
-	if err := a.images(ctx, screen, p, upFlags{build: f.build}); err != nil {
-		return "", err
-	}
-	if err := a.sendFiles(ctx, screen, p, upFlags{}); err != nil {
-		return "", err
-	}
-	changes, err := a.api().Deploy(ctx, p.Deployment, false)
+	d := a.deployer(screen)
+	changes, err := d.Apply(ctx, p, deploy.Options{Rebuild: f.build})
 	if err != nil || f.detach {
 		return "", err
 	}
-	screen.known(before)
+	screen.known(before, false)
 	for status, err := range a.api().WatchRollout(ctx, p.Name, api.RolloutRequest{After: changes.Revision, Before: before.Baseline()}) {
 		if err != nil {
 			return "", err
 		}
 		v := status.App
-		screen.update(func(b *progressView) { b.view = &v })
+		screen.Show(&v)
 		for _, s := range v.Services {
 			if s.Name != f.name {
 				continue
@@ -247,7 +240,7 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *compose.Project,
 			}
 		}
 		if len(status.Failures) > 0 {
-			return "", a.rolloutError(ctx, v, status.Failures)
+			return "", d.Failure(ctx, v, status.Failures)
 		}
 	}
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed before %s could run", p.Name, f.name)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -74,7 +75,7 @@ func (a *app) scale(ctx context.Context, pairs []string, w waiting) error {
 		return err
 	}
 	return a.change(ctx, name, verbOptions{waiting: w}, func(ctx context.Context) ([]changed, error) {
-		return eachService(sortedKeys(wanted), func(s string) (changed, error) {
+		return eachService(slices.Sorted(maps.Keys(wanted)), func(s string) (changed, error) {
 			call := func() (api.Changes, error) { return a.api().Scale(ctx, name, s, wanted[s]) }
 			if wanted[s] < 0 {
 				call = func() (api.Changes, error) { return a.api().ScaleByLoad(ctx, name, s) }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -100,14 +101,7 @@ func (a *app) pullCommand() *cobra.Command {
 			if err := a.ensureAgent(cmd.Context()); err != nil {
 				return err
 			}
-			var refs []string
-			needs := imageNeeds(p)
-			for _, key := range sortedKeys(needs) {
-				if needs[key].source == nil {
-					refs = append(refs, needs[key].ref)
-				}
-			}
-			return a.pullEach(cmd.Context(), p.Name, refs, policy)
+			return a.pullEach(cmd.Context(), p.Name, deploy.RegistryImages(p), policy)
 		},
 	}
 	cmd.Flags().StringVar(&policy, "policy", "always", "always, or missing to pull only absent images")

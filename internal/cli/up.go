@@ -4,16 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/compose"
-	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -139,14 +137,17 @@ func (a *app) deploy(ctx context.Context, f upFlags, services []string) (p *comp
 	if err = a.ensureAgent(ctx); err != nil {
 		return p, before, changes, err
 	}
-	if before, err = a.before(ctx, p.Name); err != nil {
+	if before, err = a.deployer(nil).Current(ctx, p.Name); err != nil {
 		return p, before, changes, err
 	}
 	if f.noDeps = f.noDeps && len(services) > 0; f.noDeps {
 		selectServices(&p.Deployment, services)
 	}
 	screen := a.show(p.Name)
-	changes, err = a.roll(ctx, screen, p, f, before)
+	changes, err = a.deployer(screen).Apply(ctx, p, deploy.Options{DryRun: f.dryRun, Rebuild: f.build, NoBuild: f.noBuild, NoDeps: f.noDeps})
+	if err == nil && !f.dryRun && !f.not() {
+		err = a.await(ctx, screen, f.waiting, p.Name, changes.Revision, before)
+	}
 	screen.close()
 	if err != nil || len(changes.Changes) > 0 {
 		a.notes(p) // who deploys the same again has read them
@@ -242,86 +243,21 @@ func parseScale(pair string) (string, int, error) {
 	return name, n, nil
 }
 
-// before is the app as it was; the zero view when there is none.
-func (a *app) before(ctx context.Context, name string) (api.AppView, error) {
-	v, err := a.api().App(ctx, name)
-	if errors.Is(err, holdfast.ErrNotFound) {
-		return api.AppView{}, nil
-	}
-	return v, err
-}
-
-// roll gets the images, deploys and waits.
-func (a *app) roll(ctx context.Context, screen *live, p *compose.Project, f upFlags, before api.AppView) (api.Changes, error) {
-	if err := a.adapt(ctx, p, f.dryRun); err != nil {
-		return api.Changes{}, err
-	}
-	if err := a.images(ctx, screen, p, f); err != nil {
-		return api.Changes{}, err
-	}
-	if err := a.sendFiles(ctx, screen, p, f); err != nil {
-		return api.Changes{}, err
-	}
-	changes, err := a.api().DeployWith(ctx, p.Deployment, api.DeployOptions{DryRun: f.dryRun, NoDeps: f.noDeps})
-	if err != nil || f.dryRun || f.not() {
-		return changes, err
-	}
-	return changes, a.await(ctx, screen, f.waiting, p.Name, changes.Revision, before)
-}
-
-// await watches the app until the services that changed since before reached their releases, or failed to.
+// await shows the rollout on screen until each service that changed since before has an outcome, or until w's timeout.
 func (a *app) await(ctx context.Context, screen *live, w waiting, name string, revision int64, before api.AppView) error {
 	ctx, cancel := w.within(ctx)
 	defer cancel()
-	req := api.RolloutRequest{After: revision, Before: before.Baseline(), Started: w.detached(), Healthy: w.wait}
-	screen.known(before)
-	for status, err := range a.followRollout(ctx, name, req) {
-		switch {
-		case errors.Is(err, context.Canceled):
-			return &exitError{exitInterrupted, "interrupted; the change continues in the background: holdfast ps, holdfast events -f"}
-		case errors.Is(err, context.DeadlineExceeded):
-			return &exitError{exitRollout, fmt.Sprintf("not done after %s (--wait-timeout); the rollout continues: holdfast ps, holdfast events -f", &w.most)}
-		case errors.Is(err, holdfast.ErrUnavailable):
-			return fmt.Errorf("%w; the change continues in the background: holdfast ps, holdfast events -f", err)
-		case err != nil:
-			return err
-		}
-		screen.update(func(b *progressView) { b.view, b.detached = &status.App, req.Started })
-		if status.Done {
-			return a.rolloutError(ctx, status.App, status.Failures)
-		}
+	screen.known(before, w.detached())
+	err := a.deployer(screen).Wait(ctx, name, api.RolloutRequest{After: revision, Before: before.Baseline(), Started: w.detached(), Healthy: w.wait})
+	switch {
+	case errors.Is(err, context.Canceled):
+		return &exitError{exitInterrupted, "interrupted; the change continues in the background: holdfast ps, holdfast events -f"}
+	case errors.Is(err, context.DeadlineExceeded):
+		return &exitError{exitRollout, fmt.Sprintf("not done after %s (--wait-timeout); the rollout continues: holdfast ps, holdfast events -f", &w.most)}
+	case errors.Is(err, holdfast.ErrUnavailable):
+		return fmt.Errorf("%w; the change continues in the background: holdfast ps, holdfast events -f", err)
 	}
-	return &exitError{exitRollout, fmt.Sprintf("app %s was removed while waiting for it", name)}
-}
-
-// reconnectFor is how long followRollout tries to reach the agent again.
-const reconnectFor = 30 * time.Second
-
-// followRollout is WatchRollout, except that it resumes a stream that breaks. An agent closes remote connections when it
-// restarts, or loses quorum for a moment.
-func (a *app) followRollout(ctx context.Context, name string, req api.RolloutRequest) iter.Seq2[api.RolloutStatus, error] {
-	return func(yield func(api.RolloutStatus, error) bool) {
-		var giveUp time.Time // zero while connected
-		for resume := true; resume; {
-			resume = false
-			for status, err := range a.api().WatchRollout(ctx, name, req) {
-				if err == nil {
-					giveUp = time.Time{}
-				} else if giveUp.IsZero() {
-					giveUp = time.Now().Add(reconnectFor)
-				}
-				if errors.Is(err, holdfast.ErrUnavailable) && time.Now().Before(giveUp) {
-					if err = pause.For(ctx, 500*time.Millisecond); err == nil {
-						resume = true
-						break
-					}
-				}
-				if !yield(status, err) {
-					return
-				}
-			}
-		}
-	}
+	return err
 }
 
 // printChanges prints what a verb did or would do, with reasons.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/pkg/api"
@@ -130,9 +131,9 @@ func TestUpFailures(t *testing.T) {
 			r := newRig(t)
 			r.project = arcade("nginx:1.27")
 			build := r.env.Build
-			r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error) {
+			r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b deploy.BuildOptions) (deploy.Built, error) {
 				if src.Ref == "bad" {
-					return Built{}, holdfast.Errorf(holdfast.ErrInvalid, "build bad: no source")
+					return deploy.Built{}, holdfast.Errorf(holdfast.ErrInvalid, "build bad: no source")
 				}
 				return build(ctx, src, b)
 			}
@@ -301,8 +302,8 @@ func TestUpTellsWhy(t *testing.T) {
 	r.agent.Logs.End("arcade-api-1-a")
 	status := r.rollout("arcade")
 	done := status.Done
-	a := &app{Env: r.env, client: r.agent.Client}
-	err := a.rolloutError(t.Context(), status.App, status.Failures)
+	d := deploy.Deployer{Client: r.agent.Client}
+	err := d.Failure(t.Context(), status.App, status.Failures)
 	const want = "service api failed: exited with code 3\n  api.1 | no DATABASE_URL\n" +
 		"service web: waits for api, which didn't complete successfully: exited with code 3"
 	if !done || exitCode(err) != exitRollout || err.Error() != want {

@@ -50,7 +50,7 @@ func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 	}()
 	soon, cancel := f.within(ctx)
 	defer cancel()
-	run, err := a.awaitRun(soon, p.Name, service, after, was, func(r api.ReplicaView) bool { return !r.Status.State.Before(holdfast.Starting) })
+	run, err := a.deployer(nil).WaitForReplica(soon, p.Name, service, after, was, func(r api.ReplicaView) bool { return !r.Status.State.Before(holdfast.Starting) })
 	if errors.Is(err, context.DeadlineExceeded) {
 		return &exitError{exitRollout, fmt.Sprintf("%s did not start within %s (--wait-timeout)", service, &f.most)}
 	}
@@ -60,7 +60,7 @@ func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 	if err := a.printRun(ctx, p.Name, run.ID); err != nil {
 		return err
 	}
-	run, err = a.awaitRun(ctx, p.Name, service, after, was, func(r api.ReplicaView) bool { return r.ID == run.ID && r.Status.State.Ended() })
+	run, err = a.deployer(nil).WaitForReplica(ctx, p.Name, service, after, was, func(r api.ReplicaView) bool { return r.ID == run.ID && r.Status.State.Ended() })
 	if err == nil && run.Status.State == holdfast.Failed {
 		err = &exitError{max(run.Status.ExitCode, 1), fmt.Sprintf("%s: %s", service, reasonOf(run))}
 	}

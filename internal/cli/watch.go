@@ -90,7 +90,7 @@ func (a *app) newWatch(ctx context.Context, services []string) (*watch, error) {
 	if err != nil {
 		return nil, err
 	}
-	copies, err := a.copiesFiles(ctx, p)
+	copies, err := a.deployer(nil).CopiesFiles(ctx, p)
 	if err != nil {
 		return nil, err
 	}
@@ -200,14 +200,14 @@ func (w *watch) take(ctx context.Context, changed []string) error {
 			w.synced[service] = map[string]string{} // the new image has it
 			delete(fresh, service)
 		}
-		failed = append(failed, w.up(ctx, upFlags{noDeps: true}, sortedKeys(rebuild)))
+		failed = append(failed, w.up(ctx, upFlags{noDeps: true}, slices.Sorted(maps.Keys(rebuild))))
 	}
 	for service, files := range fresh {
 		maps.Copy(w.synced[service], files)
 	}
 	failed = append(failed, w.spread(ctx, fresh))
 	if len(restart) > 0 {
-		failed = append(failed, w.verbOf(ctx, w.name, sortedKeys(restart), verbOptions{}, (&grace{}).of(w.api().Restart)))
+		failed = append(failed, w.verbOf(ctx, w.name, slices.Sorted(maps.Keys(restart)), verbOptions{}, (&grace{}).of(w.api().Restart)))
 	}
 	for service := range exec {
 		for _, r := range w.replicas(service) {
@@ -238,7 +238,7 @@ func (w *watch) replicas(service string) (ids []string) {
 // get all synced files.
 func (w *watch) spread(ctx context.Context, fresh map[string]map[string]string) error {
 	var failed []error
-	for _, service := range sortedKeys(w.synced) {
+	for _, service := range slices.Sorted(maps.Keys(w.synced)) {
 		for _, id := range w.replicas(service) {
 			files := fresh[service]
 			if !w.has[id] {
@@ -258,7 +258,7 @@ func (w *watch) send(ctx context.Context, replica string, files map[string]strin
 		return nil
 	}
 	there, gone := map[string]string{}, []string{"rm", "-rf", "--"}
-	for _, target := range sortedKeys(files) {
+	for _, target := range slices.Sorted(maps.Keys(files)) {
 		if _, err := os.Lstat(files[target]); errors.Is(err, fs.ErrNotExist) {
 			gone = append(gone, target)
 		} else {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -147,7 +148,7 @@ func (w *watcher) next(ctx context.Context) ([]string, error) {
 				made = append(made, r.Path)
 			}
 		case <-quiet:
-			return sortedKeys(changed), nil
+			return slices.Sorted(maps.Keys(changed)), nil
 		case e := <-w.notify.Events:
 			switch {
 			case e.Has(fsnotify.Create):

@@ -36,7 +36,7 @@ var layers = []layer{
 		"internal/doctor", "internal/drill", "internal/monitor", "internal/upgrade",
 	}},
 	{"wiring", []string{"internal/daemon"}},
-	{"API clients", []string{"internal/bench", "internal/console"}},
+	{"API clients", []string{"internal/bench", "internal/console", "internal/deploy"}},
 	{"command line", []string{"internal/cli"}},
 	{"programs and test harnesses", []string{"cmd", "test"}},
 }
