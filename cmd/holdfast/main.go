@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/cli"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 )
 
@@ -20,8 +21,8 @@ func main() {
 	os.Exit(cli.Main(ctx, e, os.Args[1:]))
 }
 
-func env() cli.Env {
-	return cli.Env{
+func env() command.Env {
+	return command.Env{
 		Stdin:       os.Stdin,
 		Stdout:      os.Stdout,
 		Stderr:      os.Stderr,

@@ -9,7 +9,8 @@ import (
 
 	"github.com/holdfast/holdfast/internal/agent/config"
 	"github.com/holdfast/holdfast/internal/agones/sidecar"
-	"github.com/holdfast/holdfast/internal/cli"
+	"github.com/holdfast/holdfast/internal/cli/agent"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/container/vm/setup"
 	"github.com/holdfast/holdfast/internal/daemon"
@@ -21,11 +22,11 @@ import (
 )
 
 // setUpPlatform prepares this process to run as part of a node, and adds the node's processes to e.
-func setUpPlatform(ctx context.Context, e *cli.Env) {
+func setUpPlatform(ctx context.Context, e *command.Env) {
 	os.Setenv("PATH", withSystem(os.Getenv("PATH"))) //nolint:errcheck // it is a valid name
 	go logfile.Own().Bound(ctx)
 	e.Version = daemon.Version
-	e.Spawn = cli.SpawnSelf
+	e.Spawn = agent.SpawnSelf
 	e.Examine = func(ctx context.Context, cfg config.Agent, running bool) []api.Check {
 		return daemon.Examine(ctx, daemon.Config(cfg), running)
 	}
@@ -37,7 +38,7 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.DatabaseManager = program.Run
 	e.AgonesSidecar = sidecar.Run
 	e.KubePod = kubepod.Run
-	e.SetUpVMs = func(ctx context.Context, opt cli.VMOptions) (holdfast.Accelerator, error) {
+	e.SetUpVMs = func(ctx context.Context, opt command.VMOptions) (holdfast.Accelerator, error) {
 		return setup.Run(ctx, setup.Config(opt))
 	}
 	e.Tunnel = daemon.RunTunnel

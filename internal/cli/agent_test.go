@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/agent/config"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func TestAgentFlags(t *testing.T) {
 	r := newRig(t)
-	var got AgentOptions
-	r.env.Agent = func(_ context.Context, opt AgentOptions) error { got = opt; return nil }
+	var got config.Agent
+	r.env.Agent = func(_ context.Context, opt config.Agent) error { got = opt; return nil }
 	r.env.Gateway = r.env.Agent
 	r.ok("agent", "--data", "/d", "--run", "/r", "--node", "n", "--label", "disk=ssd", "--label", "zone=", "--http", ":81", "--https", ":444", "--http3", "off", "--acme-email", "a@b.test", "--acme-url", "https://ca.test/dir", "--acme-ca", "/ca.pem",
 		"--registry", "off", "--cgroup-parent", "/c", "--dns", "1.1.1.1", "--dns", "[::1]:5353", "--access-log", "--hold", "3s", "--proxy-protocol", "10.1.2.3/8,192.0.2.7", "--proxy-protocol", "2001:db8::/32",
@@ -25,7 +26,7 @@ func TestAgentFlags(t *testing.T) {
 		t.Error("no log")
 	}
 	got.Log = nil
-	want := AgentOptions{
+	want := config.Agent{
 		DataDir: "/d", RunDir: "/r", NodeName: "n", Labels: map[string]string{"disk": "ssd", "zone": ""}, HTTP: ":81", HTTPS: ":444", HTTP3: "off",
 		ACME: config.ACME{Email: "a@b.test", URL: "https://ca.test/dir", CA: "/ca.pem"}, Registry: "off",
 		CgroupParent: "/c", Resolvers: []netip.AddrPort{netip.MustParseAddrPort("1.1.1.1:53"), netip.MustParseAddrPort("[::1]:5353")},
@@ -54,15 +55,15 @@ func TestAgentFlags(t *testing.T) {
 
 func TestAgentEnds(t *testing.T) {
 	r := newRig(t)
-	r.env.Agent = func(context.Context, AgentOptions) error {
+	r.env.Agent = func(context.Context, config.Agent) error {
 		return holdfast.Errorf(holdfast.ErrConflict, "another agent runs")
 	}
-	if got := r.run("agent"); got.code != exitConflict || lastMessage(got.errout) != "another agent runs" {
+	if got := r.run("agent"); got.code != command.ExitConflict || lastMessage(got.errout) != "another agent runs" {
 		t.Errorf("%d %s", got.code, got.errout)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	r.ctx = ctx
-	r.env.Agent = func(ctx context.Context, _ AgentOptions) error { cancel(); return context.Cause(ctx) }
+	r.env.Agent = func(ctx context.Context, _ config.Agent) error { cancel(); return context.Cause(ctx) }
 	if got := r.run("agent"); got.code != 0 {
 		t.Errorf("asked to end: %d %s", got.code, got.errout)
 	}

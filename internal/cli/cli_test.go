@@ -3,28 +3,24 @@ package cli
 import (
 	"bytes"
 	"context"
-	"flag"
-	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-var rewrite = flag.Bool("rewrite", false, "rewrite the files in testdata with what the commands print now")
-
 // rig is a CLI test harness with its own agent.
 type rig struct {
 	t       *testing.T
 	agent   *servertest.Agent
-	env     Env
+	env     command.Env
 	vars    map[string]string
 	project *compose.Project
 	ctx     context.Context // default: the test's
@@ -40,7 +36,7 @@ func (r *rig) context() context.Context {
 func newRig(t *testing.T) *rig {
 	r := &rig{t: t, agent: servertest.Start(t), vars: map[string]string{}}
 	r.vars["HOLDFAST_SOCKET"] = r.agent.Socket
-	r.env = Env{
+	r.env = command.Env{
 		Stdin: strings.NewReader(""), Now: func() time.Time { return servertest.Epoch.Add(90 * time.Second) },
 		Getenv: func(k string) string { return r.vars[k] }, Version: "1.2.3",
 		Load: func(_ context.Context, opt compose.Options) (*compose.Project, error) {
@@ -103,36 +99,6 @@ func arcade(webImage string) *compose.Project {
 	}
 }
 
-// golden compares got with testdata/name.
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join(goldenDir, name)
-	if *rewrite {
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatalf("%v (run go test -rewrite)", err)
-	}
-	if got != string(want) {
-		t.Errorf("%s differs (go test -rewrite makes it anew):\n--- want\n%s--- got\n%s", name, want, got)
-	}
-}
-
-var goldenDir = func() string {
-	dir, err := filepath.Abs("testdata")
-	if err != nil {
-		panic(fmt.Sprint("find testdata: ", err))
-	}
-	return dir
-}()
-
 func TestUpPsDown(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
@@ -141,13 +107,13 @@ func TestUpPsDown(t *testing.T) {
 	if got.code != 0 {
 		t.Fatalf("up: exit code %d\n%s%s", got.code, got.out, got.errout)
 	}
-	golden(t, "up.txt", got.out)
-	golden(t, "ps.txt", r.ok("ps", "-p", "arcade"))
-	golden(t, "version.txt", strings.ReplaceAll(r.ok("version"), r.agent.Socket, "SOCKET"))
+	clitest.Golden(t, "up.txt", got.out)
+	clitest.Golden(t, "ps.txt", r.ok("ps", "-p", "arcade"))
+	clitest.Golden(t, "version.txt", strings.ReplaceAll(r.ok("version"), r.agent.Socket, "SOCKET"))
 	if out := r.ok("down", "-p", "arcade"); out != "arcade is down\n" {
 		t.Errorf("down printed %q", out)
 	}
-	if got := r.run("down", "-p", "arcade"); got.code != exitNotFound {
+	if got := r.run("down", "-p", "arcade"); got.code != command.ExitNotFound {
 		t.Errorf("down twice: exit code %d: %s", got.code, got.errout)
 	}
 }

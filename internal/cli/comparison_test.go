@@ -8,17 +8,20 @@ import (
 	"testing"
 
 	"github.com/spf13/pflag"
+
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 )
 
 // TestComparison checks docs/reference/docker-compose.md against docker compose's commands and flags
 // (testdata/docker-compose.txt) and against ours. Each of theirs must be listed, those marked as
 // the same must exist, and those marked as accepted must have no effect.
 func TestComparison(t *testing.T) {
-	theirs, err := os.ReadFile(filepath.Join(goldenDir, "docker-compose.txt"))
+	theirs, err := os.ReadFile(filepath.Join(clitest.Testdata, "docker-compose.txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile(filepath.Join(goldenDir, "../../../docs/reference/docker-compose.md"))
+	text, err := os.ReadFile(filepath.Join(clitest.Testdata, "../../../docs/reference/docker-compose.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +31,7 @@ func TestComparison(t *testing.T) {
 			rows[strings.Trim(cells[1], " `")] = cells[2:5]
 		}
 	}
-	root := (&app{Env: Env{Getenv: func(string) string { return "" }}}).root()
+	root := newRoot(&command.CLI{Env: command.Env{Getenv: func(string) string { return "" }}})
 	flag := regexp.MustCompile("`--([a-z-]+)")
 	for line := range strings.Lines(string(theirs)) {
 		name, flags, _ := strings.Cut(strings.TrimSpace(line), " ")
@@ -52,7 +55,7 @@ func TestComparison(t *testing.T) {
 			}
 		}
 		cmd.Flags().VisitAll(func(f *pflag.Flag) {
-			if _, idle := f.Value.(only); idle && !strings.Contains(row[1], "`--"+f.Name) {
+			if _, idle := f.Value.(command.NoopFlag); idle && !strings.Contains(row[1], "`--"+f.Name) {
 				t.Errorf("%s takes --%s and does nothing with it, which its row does not tell", name, f.Name)
 			}
 		})
@@ -63,7 +66,7 @@ func TestComparison(t *testing.T) {
 					t.Errorf("%s has no flag --%s", name, m[1])
 					continue
 				}
-				if _, idle := f.Value.(only); idle != (i == 1) {
+				if _, idle := f.Value.(command.NoopFlag); idle != (i == 1) {
 					t.Errorf("%s --%s is in the wrong column", name, m[1])
 				}
 			}

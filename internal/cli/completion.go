@@ -4,9 +4,11 @@ import (
 	"fmt"
 
 	"github.com/spf13/cobra"
+
+	"github.com/holdfast/holdfast/internal/cli/command"
 )
 
-func (a *app) completionCommand() *cobra.Command {
+func completionCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use:   "completion bash|zsh|fish",
 		Short: "Print a shell completion script",
@@ -14,19 +16,19 @@ func (a *app) completionCommand() *cobra.Command {
 		Example: "  holdfast completion bash > /etc/bash_completion.d/holdfast\n" +
 			"  holdfast completion zsh > \"${fpath[1]}/_holdfast\"\n" +
 			"  holdfast completion fish > ~/.config/fish/completions/holdfast.fish",
-		Args:      args(1, 1),
+		Args:      command.Args(1, 1),
 		ValidArgs: []string{"bash", "zsh", "fish"},
 		RunE: func(cmd *cobra.Command, given []string) error {
 			var err error
 			switch given[0] {
 			case "bash":
-				err = cmd.Root().GenBashCompletionV2(a.Stdout, true)
+				err = cmd.Root().GenBashCompletionV2(cli.Stdout, true)
 			case "zsh":
-				err = cmd.Root().GenZshCompletion(a.Stdout)
+				err = cmd.Root().GenZshCompletion(cli.Stdout)
 			case "fish":
-				err = cmd.Root().GenFishCompletion(a.Stdout, true)
+				err = cmd.Root().GenFishCompletion(cli.Stdout, true)
 			default:
-				return usage("no completion for shell %q: want bash, zsh or fish", given[0])
+				return command.Usagef("no completion for shell %q: want bash, zsh or fish", given[0])
 			}
 			if err != nil {
 				return fmt.Errorf("write completion: %w", err)

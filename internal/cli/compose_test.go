@@ -8,13 +8,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
-	"github.com/fsnotify/fsnotify"
-
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
@@ -65,7 +64,7 @@ func TestAnyway(t *testing.T) {
 		r.ok(strings.Fields(args)...)
 	}
 	got := r.run("ps", "--orphans=false")
-	if want := `invalid argument "false" for "--orphans" flag: only true is supported (see holdfast ps --help)`; got.code != exitUsage || lastMessage(got.errout) != want {
+	if want := `invalid argument "false" for "--orphans" flag: only true is supported (see holdfast ps --help)`; got.code != command.ExitUsage || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 	if out := r.ok("up", "--help"); strings.Contains(out, "quiet-pull") {
@@ -122,7 +121,7 @@ func TestUpNoBuild(t *testing.T) {
 	r.agent.World.Run(t)
 	r.project = arcade("nginx:1.27")
 	want := "service api: its image has not been built yet: leave out --no-build"
-	if got := r.run("up", "--no-build"); got.code != exitNotFound || lastMessage(got.errout) != want {
+	if got := r.run("up", "--no-build"); got.code != command.ExitNotFound || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 	r.ok("build")
@@ -159,7 +158,7 @@ func TestCreate(t *testing.T) {
 // TestPsForScripts checks the docker compose ps options that scripts use.
 func TestPsForScripts(t *testing.T) {
 	r := newRig(t)
-	r.troubled()
+	clitest.Trouble(t, r.agent)
 	for _, tt := range []struct{ args, want string }{
 		{"ps --services", "web\n"},
 		{"ps --services -a", "report\nweb\n"},
@@ -172,14 +171,14 @@ func TestPsForScripts(t *testing.T) {
 			t.Errorf("%s printed %q, want %q", tt.args, got, tt.want)
 		}
 	}
-	golden(t, "ps-format.txt", r.ok("ps", "-a", "--format", "json", "web")+r.ok("ps", "--format", `table {{.Service}}\t{{.Status}}\t{{.Ports}}`))
+	clitest.Golden(t, "ps-format.txt", r.ok("ps", "-a", "--format", "json", "web")+r.ok("ps", "--format", `table {{.Service}}\t{{.Status}}\t{{.Ports}}`))
 	for args, want := range map[string]string{
 		"--filter health=good":   "--filter health=good: want status=STATUS",
 		"--status fine":          "--status fine: want created, running, exited or unknown",
 		"--format {{.Command}}":  "--format {{.Command}}: available fields: CreatedAt, ExitCode, Health, ID, Image, Name, Names, Ports, Project, Publishers, RunningFor, Service, State, Status",
 		"--format {{.Name}}{{if": `--format {{.Name}}{{if: template: --format:1: unclosed action`,
 	} {
-		if got := r.run(append([]string{"ps"}, strings.Fields(args)...)...); got.code != exitUsage || lastMessage(got.errout) != want {
+		if got := r.run(append([]string{"ps"}, strings.Fields(args)...)...); got.code != command.ExitUsage || lastMessage(got.errout) != want {
 			t.Errorf("ps %s: %d %s", args, got.code, got.errout)
 		}
 	}
@@ -213,8 +212,8 @@ func TestListsOfAnApp(t *testing.T) {
 			t.Errorf("%s printed %q, want %q", tt.args, got, tt.want)
 		}
 	}
-	golden(t, "lists.txt", r.ok("ls", "-a")+r.ok("images")+r.ok("volumes"))
-	if got := r.run("port", "web", "443"); got.code != exitNotFound || lastMessage(got.errout) != "service web publishes no port 443/tcp: published ports: 80/tcp" {
+	clitest.Golden(t, "lists.txt", r.ok("ls", "-a")+r.ok("images")+r.ok("volumes"))
+	if got := r.run("port", "web", "443"); got.code != command.ExitNotFound || lastMessage(got.errout) != "service web publishes no port 443/tcp: published ports: 80/tcp" {
 		t.Errorf("port that is not there: %d %s", got.code, got.errout)
 	}
 }
@@ -222,7 +221,7 @@ func TestListsOfAnApp(t *testing.T) {
 // TestWait checks that wait returns when the existing replicas exit, with the last one's exit code.
 func TestWait(t *testing.T) {
 	r := newRig(t)
-	r.troubled()
+	clitest.Trouble(t, r.agent)
 	if got := r.run("wait", "report"); got.code != 0 || got.out != "arcade-report-1-gg exited with code 0\n" {
 		t.Errorf("wait for what has ended: %d %q %s", got.code, got.out, got.errout)
 	}
@@ -234,7 +233,7 @@ func TestWait(t *testing.T) {
 	if got := <-done; got.code != 3 || got.out != "arcade-api-1-zz exited with code 3\n" {
 		t.Errorf("wait for what runs: %d %q %s", got.code, got.out, got.errout)
 	}
-	if got := r.run("wait", "idle"); got.code != exitNotFound {
+	if got := r.run("wait", "idle"); got.code != command.ExitNotFound {
 		t.Errorf("wait for what never ran: %d %s", got.code, got.errout)
 	}
 }
@@ -274,11 +273,11 @@ func TestBuildArgs(t *testing.T) {
 func TestPush(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
-	if got := r.run("push"); got.code != exitNotFound || !strings.Contains(got.errout, "no service of arcade has both a build section and an image: that names a registry") {
+	if got := r.run("push"); got.code != command.ExitNotFound || !strings.Contains(got.errout, "no service of arcade has both a build section and an image: that names a registry") {
 		t.Errorf("with nothing to push: %d %s", got.code, got.errout)
 	}
 	r.project.Sources["api"] = holdfast.ImageSource{Ref: "r.test/api", Name: "r.test/api:2", Build: &holdfast.BuildSource{Tags: []string{"absent/api"}}}
-	if got := r.run("build", "--push"); got.code != exitUsage || lastMessage(got.errout) != "push absent/api: the registry refuses it" {
+	if got := r.run("build", "--push"); got.code != command.ExitUsage || lastMessage(got.errout) != "push absent/api: the registry refuses it" {
 		t.Errorf("refused: %d %s", got.code, got.errout)
 	}
 	r.ok("push", "--ignore-push-failures", "api")
@@ -382,54 +381,9 @@ func TestWatch(t *testing.T) {
 	put("api/main.go", "package main // changed")
 	s.await("api: 1 of 1 ready, release 2 done")
 	cancel()
-	if code := s.end(); code != exitInterrupted {
+	if code := s.end(); code != command.ExitInterrupted {
 		t.Errorf("exit code %d", code)
 	}
-}
-
-// TestWatchDirectoryThatComesBack covers directories that Git removes and recreates.
-func TestWatchDirectoryThatComesBack(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "src")
-	file := filepath.Join(dir, "sub/a")
-	put := func(text string) {
-		t.Helper()
-		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, []byte(text), 0o644)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	put("1")
-	rule, err := newWatchRule("web", holdfast.WatchRule{Path: dir, Action: "sync", Target: "/data"}, holdfast.ImageSource{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	files, err := newWatcher([]*watchRule{rule})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer files.notify.Close()
-	next := func(want string) []string {
-		t.Helper()
-		changed, err := files.next(t.Context())
-		if err != nil || !slices.Contains(changed, want) {
-			t.Fatalf("%q changed, %v; want %s", changed, err, want)
-		}
-		return changed
-	}
-	files.notify.Errors = make(chan error, 1)
-	files.notify.Errors <- fsnotify.ErrEventOverflow
-	next(file) // reported although it did not change
-	if err := os.Rename(dir, dir+".old"); err != nil {
-		t.Fatal(err)
-	}
-	gone := next(dir)
-	w := &watch{rules: files.rules, synced: map[string]map[string]string{"web": {}}}
-	if err := w.take(t.Context(), gone); err != nil || len(w.synced["web"]) > 0 {
-		t.Errorf("replicas are to lose %v, %v", w.synced["web"], err)
-	}
-	put("2")
-	next(file)
-	put("3")
-	next(file)
 }
 
 // TestWatchRules checks that unsupported rules are rejected before watching starts.

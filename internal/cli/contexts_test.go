@@ -8,38 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
+	contextscmd "github.com/holdfast/holdfast/internal/cli/contexts"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
-
-func TestChoose(t *testing.T) {
-	for _, tt := range []struct {
-		what                                       string
-		socket, context, node, envSocket, envOther string
-		inUse                                      string
-		want                                       string // context, node; or the error
-	}{
-		{what: "nothing said", inUse: "local", want: "local "},
-		{what: "one in use", inUse: "prod", want: "prod "},
-		{what: "a socket in the environment", envSocket: "/s", inUse: "prod", want: "local "},
-		{what: "both in the environment", envSocket: "/s", envOther: "test", inUse: "prod", want: "test "},
-		{what: "a flag", context: "dev", envSocket: "/s", envOther: "test", inUse: "prod", want: "dev "},
-		{what: "local by flag", context: "local", envOther: "test", inUse: "prod", want: "local "},
-		{what: "a socket by flag", socket: "/s", envOther: "test", inUse: "prod", want: "local "},
-		{what: "a node of the one in use", node: "10.0.0.1:7443", inUse: "prod", want: "prod 10.0.0.1:7443"},
-		{what: "a node of nothing", node: "10.0.0.1:7443", inUse: "local", want: "--node 10.0.0.1:7443: requires a context: set one with --context, HOLDFAST_CONTEXT or holdfast context use"},
-		{what: "no port", node: "10.0.0.1", inUse: "prod", want: "--node 10.0.0.1: want HOST:PORT"},
-		{what: "a socket and a context", socket: "/s", context: "prod", inUse: "local", want: "--socket selects the local agent: it cannot be used with --context or --node"},
-	} {
-		c, err := choose(tt.socket, tt.context, tt.node, tt.envSocket, tt.envOther, tt.inUse)
-		got := c.context + " " + c.node
-		if err != nil {
-			got = err.Error()
-		}
-		if got != tt.want {
-			t.Errorf("%s: %q, want %q", tt.what, got, tt.want)
-		}
-	}
-}
 
 // remoteRig is a rig whose agent listens for users, with a home of its own.
 func remoteRig(t *testing.T) *rig {
@@ -62,10 +34,10 @@ func TestContexts(t *testing.T) {
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Fatalf("the file is %v, %v", info, err)
 	}
-	if got := r.run("cluster", "user", "add", "bob", "--role", "viewer", "--out", "ada.context"); got.code != exitUsage || !strings.Contains(got.errout, "file exists") {
+	if got := r.run("cluster", "user", "add", "bob", "--role", "viewer", "--out", "ada.context"); got.code != command.ExitUsage || !strings.Contains(got.errout, "file exists") {
 		t.Errorf("written over a file: %d %s", got.code, got.errout)
 	}
-	if got := r.run("cluster", "user", "add", "ada", "--role", "viewer", "--out", "again"); got.code != exitConflict {
+	if got := r.run("cluster", "user", "add", "ada", "--role", "viewer", "--out", "again"); got.code != command.ExitConflict {
 		t.Errorf("a user twice: %d %s", got.code, got.errout)
 	}
 	if _, err := os.Stat("again"); err == nil {
@@ -100,7 +72,7 @@ func TestContexts(t *testing.T) {
 		}
 		r.ok(args...)
 	}
-	if got := r.run("scale", "web=1", "-p", "arcade", "--context", "look"); got.code != exitForbidden || lastMessage(got.errout) != "user bob (viewer) may not do scale-service: it needs the role deployer" {
+	if got := r.run("scale", "web=1", "-p", "arcade", "--context", "look"); got.code != command.ExitForbidden || lastMessage(got.errout) != "user bob (viewer) may not do scale-service: it needs the role deployer" {
 		t.Errorf("a viewer who scales: %d %s", got.code, got.errout)
 	}
 	r.ok("context", "use", "prod")
@@ -108,7 +80,7 @@ func TestContexts(t *testing.T) {
 	if out := r.ok("version"); !strings.Contains(out, "context prod") {
 		t.Errorf("version says %s", out)
 	}
-	var views []contextView
+	var views []contextscmd.View
 	if err := json.Unmarshal([]byte(r.ok("context", "ls", "--json")), &views); err != nil {
 		t.Fatal(err)
 	}
@@ -128,12 +100,12 @@ func TestContexts(t *testing.T) {
 		r.ok("ps", "--node", node)
 	}
 	r.ok("context", "rm", "prod")
-	if got := r.run("ps"); got.code != exitUnavailable {
+	if got := r.run("ps"); got.code != command.ExitUnavailable {
 		t.Errorf("after its removal the context is used: %d %s", got.code, got.errout)
 	}
 	r.vars["HOLDFAST_SOCKET"] = r.agent.Socket
 	r.ok("cluster", "user", "rm", "bob")
-	if got := r.run("ps", "--context", "look"); got.code != exitForbidden || !strings.Contains(got.errout, "the cluster refuses the certificate of user bob") {
+	if got := r.run("ps", "--context", "look"); got.code != command.ExitForbidden || !strings.Contains(got.errout, "the cluster refuses the certificate of user bob") {
 		t.Errorf("a removed user: %d %s", got.code, got.errout)
 	}
 }
@@ -165,7 +137,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		t.Error("not renewed")
 	}
 	r.env.Now = func() time.Time { return time.Now().Add(100 * 24 * time.Hour) }
-	if got := r.run("ps"); got.code != exitForbidden || !strings.Contains(got.errout, "the certificate in context prod expired at") {
+	if got := r.run("ps"); got.code != command.ExitForbidden || !strings.Contains(got.errout, "the certificate in context prod expired at") {
 		t.Errorf("one that ended: %d %s", got.code, got.errout)
 	}
 }

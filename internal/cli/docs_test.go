@@ -9,12 +9,15 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 )
 
 // TestDocs holds docs/reference/cli.md to the commands: everything after its mark is made of them (go test -rewrite).
 func TestDocs(t *testing.T) {
 	const mark = "<!-- What follows is made of the commands' help texts: go test ./internal/cli -rewrite -->\n"
-	path := filepath.Join(filepath.Dir(filepath.Dir(filepath.Dir(goldenDir))), "docs", "reference", "cli.md")
+	path := filepath.Join(filepath.Dir(filepath.Dir(filepath.Dir(clitest.Testdata))), "docs", "reference", "cli.md")
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +28,7 @@ func TestDocs(t *testing.T) {
 	}
 	var b strings.Builder
 	b.WriteString(head + mark)
-	root := (&app{Env: Env{Getenv: func(string) string { return "" }}}).root()
+	root := newRoot(&command.CLI{Env: command.Env{Getenv: func(string) string { return "" }}})
 	for _, g := range root.Groups() {
 		fmt.Fprintf(&b, "\n## %s\n", strings.TrimSuffix(g.Title, ":"))
 		for _, cmd := range root.Commands() {
@@ -34,7 +37,7 @@ func TestDocs(t *testing.T) {
 			}
 		}
 	}
-	if *rewrite {
+	if *clitest.Rewrite {
 		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
 			t.Fatal(err)
 		}

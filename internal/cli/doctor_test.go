@@ -7,6 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/agent/config"
+	agentcmd "github.com/holdfast/holdfast/internal/cli/agent"
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/pkg/api"
 )
 
@@ -16,18 +20,18 @@ func TestDoctor(t *testing.T) {
 		{What: "kernel", Found: "Linux 6.1.0", Severe: true},
 		{What: "clock", Found: "is not synchronised", Advice: "timedatectl set-ntp true"},
 	}
-	var agent AgentOptions
-	r.env.Examine = func(_ context.Context, opt AgentOptions, _ bool) []api.Check {
+	var agent config.Agent
+	r.env.Examine = func(_ context.Context, opt config.Agent, _ bool) []api.Check {
 		agent = opt
 		return found
 	}
-	golden(t, "doctor.txt", r.ok("doctor"))
+	clitest.Golden(t, "doctor.txt", r.ok("doctor"))
 	found[0].Advice = "install another"
-	if got := r.run("doctor"); got.code != exitUnsupported || !strings.Contains(got.errout, "kernel") {
+	if got := r.run("doctor"); got.code != command.ExitUnsupported || !strings.Contains(got.errout, "kernel") {
 		t.Errorf("without a kernel it ended with %d: %s", got.code, got.errout)
 	}
 
-	r.env.UnitPath = filepath.Join(t.TempDir(), unitName)
+	r.env.UnitPath = filepath.Join(t.TempDir(), agentcmd.UnitName)
 	unit := r.ok("agent", "install", "--print", "--http", ":8080", "--node", `the "one" at 100%`)
 	if err := os.WriteFile(r.env.UnitPath, []byte(unit), 0o600); err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/pkg/api"
@@ -72,7 +73,7 @@ func TestImagesHeldUntilDeployed(t *testing.T) {
 	r := newRig(t)
 	r.project = needy()
 	r.project.Deployment.Services[1].DependsOn = []holdfast.Dependency{{Service: "absent", Condition: "started"}}
-	if got := r.run("up"); got.code != exitUsage {
+	if got := r.run("up"); got.code != command.ExitUsage {
 		t.Fatalf("exit code %d: %s", got.code, got.errout)
 	}
 	if held := r.agent.Images.Held(); len(held) != 4 {
@@ -114,7 +115,7 @@ func TestImageTag(t *testing.T) {
 	if out := r.ok("image", "tag", "nginx:1.27", "web:stable"); !strings.HasPrefix(out, "web:stable@sha256:") {
 		t.Errorf("tag printed %q", out)
 	}
-	if got := r.run("image", "tag", "none:1", "web:stable"); got.code != exitNotFound {
+	if got := r.run("image", "tag", "none:1", "web:stable"); got.code != command.ExitNotFound {
 		t.Errorf("tag of no image: %d %s", got.code, got.errout)
 	}
 }
@@ -135,7 +136,7 @@ func TestOneMissingImageStopsTheOthers(t *testing.T) {
 		return deploy.Built{}, context.Cause(ctx)
 	}
 	got := r.run("up")
-	if got.code != exitUsage || !strings.Contains(got.errout, "build api: stopped") || !strings.Contains(got.errout, "build web: failed") {
+	if got.code != command.ExitUsage || !strings.Contains(got.errout, "build api: stopped") || !strings.Contains(got.errout, "build web: failed") {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
 }

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/agent/config"
+	agentcmd "github.com/holdfast/holdfast/internal/cli/agent"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 
@@ -26,7 +29,7 @@ func (r *rig) fakeSystemd(fail string) (calls func() string) {
 		r.t.Fatal(err)
 	}
 	r.t.Setenv("PATH", dir)
-	r.env.UnitPath = filepath.Join(dir, unitName)
+	r.env.UnitPath = filepath.Join(dir, agentcmd.UnitName)
 	r.vars["HOLDFAST_SOCKET"] = filepath.Join(dir, "api.sock") // no agent to stop
 	return func() string {
 		text, err := os.ReadFile(log)
@@ -64,7 +67,7 @@ func TestInstallAndUninstall(t *testing.T) {
 		t.Errorf("systemctl was called with\n%swant\n%s", got, want)
 	}
 	got = r.run("agent", "uninstall")
-	if got.code != exitNotFound || lastMessage(got.errout) != "no unit is installed at "+r.env.UnitPath {
+	if got.code != command.ExitNotFound || lastMessage(got.errout) != "no unit is installed at "+r.env.UnitPath {
 		t.Errorf("uninstall twice: %d %s", got.code, got.errout)
 	}
 }
@@ -76,16 +79,16 @@ func TestPurgeOfARemovedNode(t *testing.T) {
 	r := newRig(t)
 	data, run := t.TempDir(), t.TempDir()
 	left := filepath.Join(run, "letter")
-	for _, file := range []string{filepath.Join(data, removedFile), left} {
+	for _, file := range []string{filepath.Join(data, "removed"), left} {
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	r.vars["HOLDFAST_SOCKET"] = filepath.Join(run, "hf.sock")
-	if got := r.run("agent", "uninstall", "--purge", "--force", "--data", data); got.code != exitUsage {
+	if got := r.run("agent", "uninstall", "--purge", "--force", "--data", data); got.code != command.ExitUsage {
 		t.Errorf("beside a socket that is no agent's: exit code %d: %s", got.code, got.errout)
 	}
-	for _, file := range []string{filepath.Join(data, removedFile), left} {
+	for _, file := range []string{filepath.Join(data, "removed"), left} {
 		if _, err := os.Stat(file); err != nil {
 			t.Error(err)
 		}
@@ -112,7 +115,7 @@ func TestInstallKeepsTheJoinTokenOutOfTheUnit(t *testing.T) {
 		t.Errorf("the token file is %v, %v", info, err)
 	}
 	var token string
-	r.env.Agent = func(_ context.Context, opt AgentOptions) error { token = opt.Token; return nil }
+	r.env.Agent = func(_ context.Context, opt config.Agent) error { token = opt.Token; return nil }
 	if r.ok("agent", "--join", "10.0.0.1:7443", "--token-file", file); token != "hfjoin-secret" {
 		t.Errorf("the agent got the token %q", token)
 	}
@@ -126,12 +129,12 @@ func TestInstallFails(t *testing.T) {
 	r := newRig(t)
 	r.fakeSystemd("enable --now holdfast.service")
 	got := r.run("agent", "install")
-	if got.code != exitFailed || lastMessage(got.errout) != "systemctl enable --now holdfast.service: exit status 3: no such luck" {
+	if got.code != command.ExitFailed || lastMessage(got.errout) != "systemctl enable --now holdfast.service: exit status 3: no such luck" {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 	t.Setenv("PATH", t.TempDir())
 	got = r.run("agent", "install")
-	if got.code != exitUnsupported || !strings.HasPrefix(lastMessage(got.errout), "install needs systemd, and systemctl is not here") {
+	if got.code != command.ExitUnsupported || !strings.HasPrefix(lastMessage(got.errout), "install needs systemd, and systemctl is not here") {
 		t.Errorf("without systemd: %d %s", got.code, got.errout)
 	}
 }
@@ -142,15 +145,15 @@ func TestUpLeavesTheUnitAlone(t *testing.T) {
 	r.fakeSystemd("none")
 	r.project = arcade("nginx:1.27")
 	delete(r.vars, "HOLDFAST_SOCKET")
-	if _, err := os.Stat(defaultSocket); err == nil {
+	if _, err := os.Stat(command.DefaultSocket); err == nil {
 		t.Skip("an agent runs on this machine")
 	}
 	if err := os.WriteFile(r.env.UnitPath, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	got := r.run("up")
-	const want = "no agent is listening on " + defaultSocket + ", and systemd manages it: systemctl start holdfast"
-	if got.code != exitUnavailable || lastMessage(got.errout) != want {
+	const want = "no agent is listening on " + command.DefaultSocket + ", and systemd manages it: systemctl start holdfast"
+	if got.code != command.ExitUnavailable || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 }

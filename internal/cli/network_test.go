@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -14,21 +16,21 @@ func TestNetworks(t *testing.T) {
 	r.agent.World.Run(t)
 	r.project = arcade("nginx:1.27")
 	r.project.Deployment.Networks = map[string]holdfast.Network{"default": {Name: "Proxy", External: true}}
-	if got := r.run("up"); got.code != exitNotFound || !strings.Contains(got.errout, "holdfast network create Proxy") {
+	if got := r.run("up"); got.code != command.ExitNotFound || !strings.Contains(got.errout, "holdfast network create Proxy") {
 		t.Errorf("without the network: %d %s", got.code, got.errout)
 	}
 	if out := r.ok("network", "create", "Proxy", "--subnet", "10.5.0.0/24"); out != "Proxy\n" {
 		t.Errorf("create printed %q", out)
 	}
-	if got := r.run("network", "create", "Proxy"); got.code != exitConflict {
+	if got := r.run("network", "create", "Proxy"); got.code != command.ExitConflict {
 		t.Errorf("create it again: %d %s", got.code, got.errout)
 	}
 	if out := r.ok("ps"); strings.Contains(out, "Proxy") {
 		t.Errorf("ps: %s", out)
 	}
 	r.ok("up")
-	golden(t, "networks.txt", r.ok("network", "ls"))
-	if got := r.run("network", "rm", "Proxy"); got.code != exitConflict || !strings.Contains(got.errout, "in use by arcade") {
+	clitest.Golden(t, "networks.txt", r.ok("network", "ls"))
+	if got := r.run("network", "rm", "Proxy"); got.code != command.ExitConflict || !strings.Contains(got.errout, "in use by arcade") {
 		t.Errorf("remove it in use: %d %s", got.code, got.errout)
 	}
 	r.ok("down")
@@ -36,7 +38,7 @@ func TestNetworks(t *testing.T) {
 	if out := r.ok("network", "ls", "-q"); out != "" {
 		t.Errorf("left are %s", out)
 	}
-	if got := r.run("network", "rm", "Proxy"); got.code != exitNotFound {
+	if got := r.run("network", "rm", "Proxy"); got.code != command.ExitNotFound {
 		t.Errorf("remove it again: %d %s", got.code, got.errout)
 	}
 }

@@ -2,10 +2,10 @@ package cli
 
 import (
 	"context"
-	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
@@ -18,7 +18,7 @@ func TestClientWithoutAContext(t *testing.T) {
 	clear(r.vars)
 	for _, args := range []string{"agent", "agent install", "agent stop", "agent uninstall --purge", "doctor", "gateway", "session-store", "trust", "up", "ps"} {
 		got := r.run(strings.Fields(args)...)
-		if got.code != exitUnsupported || !strings.Contains(got.errout, "needs Linux") || !strings.Contains(got.errout, "holdfast context add") {
+		if got.code != command.ExitUnsupported || !strings.Contains(got.errout, "needs Linux") || !strings.Contains(got.errout, "holdfast context add") {
 			t.Errorf("%s: exit code %d\n%s", args, got.code, got.errout)
 		}
 	}
@@ -31,7 +31,7 @@ func TestClientStartsNoAgent(t *testing.T) {
 	r := newRig(t) // its Spawn is nil
 	r.env.OS, r.project = "darwin", arcade("nginx:1.27")
 	r.vars["HOLDFAST_SOCKET"] = "api.sock"
-	if got := r.run("up"); got.code != exitUnavailable || strings.Contains(got.errout, "starts one") {
+	if got := r.run("up"); got.code != command.ExitUnavailable || strings.Contains(got.errout, "starts one") {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
 }
@@ -53,15 +53,5 @@ func TestClientBuildsForTheClustersArchitecture(t *testing.T) {
 	r.ok("build")
 	if platform != "linux/riscv64" || arch != "riscv64" {
 		t.Errorf("loaded for %q and built for %q", platform, arch)
-	}
-}
-
-func TestContextsDirectory(t *testing.T) {
-	vars := map[string]string{"HOME": "home", "APPDATA": "appdata"}
-	for goos, want := range map[string]string{"darwin": "home/.config/holdfast", "windows": "appdata/holdfast"} {
-		a := &app{Env: Env{OS: goos, Getenv: func(name string) string { return vars[name] }}}
-		if got, err := a.contexts(); err != nil || filepath.ToSlash(got.dir) != want {
-			t.Errorf("%s: got %q, %v; want %q", goos, got.dir, err, want)
-		}
 	}
 }

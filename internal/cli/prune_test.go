@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/pkg/api"
 )
 
@@ -26,13 +27,13 @@ func TestVolumePruneAsks(t *testing.T) {
 			t.Errorf("left are %s, want %s", got, want)
 		}
 	}
-	if got := r.run("volume", "prune"); got.code != exitUsage || !strings.Contains(got.errout, "left-over   2.0 KiB") || !strings.Contains(lastMessage(got.errout), "--force") {
+	if got := r.run("volume", "prune"); got.code != command.ExitUsage || !strings.Contains(got.errout, "left-over   2.0 KiB") || !strings.Contains(lastMessage(got.errout), "--force") {
 		t.Errorf("with nobody to ask: exit code %d\n%s", got.code, got.errout)
 	}
 	s := r.onTerminal("volume", "prune")
 	s.await("[y/N] ")
 	s.typed("\n")
-	if code := s.end(); code != exitFailed {
+	if code := s.end(); code != command.ExitFailed {
 		t.Errorf("without a yes the exit code is %d", code)
 	}
 	left("shop_db left-over busy named far")
@@ -42,7 +43,7 @@ func TestVolumePruneAsks(t *testing.T) {
 	s.await("removed left-over")
 	s.end()
 	left("shop_db busy named far")
-	if got := r.run("volume", "prune"); got.code != exitOK || !strings.Contains(got.errout, "kept 1 unused volume") {
+	if got := r.run("volume", "prune"); got.code != command.ExitOK || !strings.Contains(got.errout, "kept 1 unused volume") {
 		t.Errorf("with nothing to do: exit code %d\n%s", got.code, got.errout)
 	}
 	r.ok("volume", "prune", "-a", "-f")
@@ -56,7 +57,7 @@ func TestImagePruneAsks(t *testing.T) {
 	for _, i := range []api.Image{{Name: "web:1", InUse: true}, {Name: "imported:1"}, {Name: build, SizeBytes: 2048}} {
 		r.agent.Images.Add(i)
 	}
-	if got := r.run("image", "prune"); got.code != exitUsage || !strings.Contains(got.errout, build) || strings.Contains(got.errout, "imported:1") {
+	if got := r.run("image", "prune"); got.code != command.ExitUsage || !strings.Contains(got.errout, build) || strings.Contains(got.errout, "imported:1") {
 		t.Errorf("with nobody to ask: exit code %d\n%s", got.code, got.errout)
 	}
 	s := r.onTerminal("image", "prune")
@@ -64,7 +65,7 @@ func TestImagePruneAsks(t *testing.T) {
 	s.typed("y\n")
 	s.await("removed " + build)
 	s.end()
-	if got := r.run("image", "prune"); got.code != exitOK || !strings.Contains(got.errout, "kept 1 unused image") {
+	if got := r.run("image", "prune"); got.code != command.ExitOK || !strings.Contains(got.errout, "kept 1 unused image") {
 		t.Errorf("with nothing to do: exit code %d\n%s", got.code, got.errout)
 	}
 	r.ok("image", "prune", "-a", "-f")

@@ -3,119 +3,96 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"io"
-	"strconv"
-	"sync"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/holdfast/holdfast/internal/agent/config"
-	"github.com/holdfast/holdfast/internal/cluster"
-	"github.com/holdfast/holdfast/internal/compose"
-	"github.com/holdfast/holdfast/internal/deploy"
-	"github.com/holdfast/holdfast/internal/kube"
-	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/internal/cli/agent"
+	"github.com/holdfast/holdfast/internal/cli/app"
+	"github.com/holdfast/holdfast/internal/cli/bench"
+	"github.com/holdfast/holdfast/internal/cli/cluster"
+	"github.com/holdfast/holdfast/internal/cli/command"
+	"github.com/holdfast/holdfast/internal/cli/console"
+	"github.com/holdfast/holdfast/internal/cli/contexts"
+	"github.com/holdfast/holdfast/internal/cli/db"
+	"github.com/holdfast/holdfast/internal/cli/drill"
+	"github.com/holdfast/holdfast/internal/cli/fleet"
+	"github.com/holdfast/holdfast/internal/cli/image"
+	"github.com/holdfast/holdfast/internal/cli/ingress"
+	"github.com/holdfast/holdfast/internal/cli/job"
+	"github.com/holdfast/holdfast/internal/cli/kube"
+	"github.com/holdfast/holdfast/internal/cli/network"
+	"github.com/holdfast/holdfast/internal/cli/node"
+	"github.com/holdfast/holdfast/internal/cli/output"
+	"github.com/holdfast/holdfast/internal/cli/replica"
+	"github.com/holdfast/holdfast/internal/cli/route"
+	"github.com/holdfast/holdfast/internal/cli/secret"
+	"github.com/holdfast/holdfast/internal/cli/service"
+	"github.com/holdfast/holdfast/internal/cli/sessions"
+	"github.com/holdfast/holdfast/internal/cli/volume"
+	"github.com/holdfast/holdfast/internal/sys/suggest"
 )
 
 // Main runs the command that args name and returns the program's exit code.
-func Main(ctx context.Context, env Env, args []string) int {
-	a := &app{Env: env}
-	defer enableEscapes(env.Stdout, env.Stderr)()
-	root := a.root()
+func Main(ctx context.Context, env command.Env, args []string) int {
+	cli := &command.CLI{Env: env}
+	defer output.EnableEscapes(env.Stdout, env.Stderr)()
+	root := newRoot(cli)
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
 	if isEarlyFlagError(err) {
 		err = flagError(root, err)
 	}
-	if a.client != nil {
-		a.client.Close()
-	}
+	cli.Close()
 	if err != nil && err.Error() != "" {
-		fmt.Fprintf(env.Stderr, "%s %s\n", a.errStyle().red("holdfast:"), a.advise(err))
+		fmt.Fprintf(env.Stderr, "%s %s\n", cli.ErrStyle().Red("holdfast:"), cli.Advise(err))
 	}
-	return exitCode(err)
+	return command.ExitCode(err)
 }
 
-// app is one run of the program: its environment and the flags that all commands share.
-type app struct {
-	Env
-
-	socket  string
-	context string // --context
-	node    string // --node
-	name    string // --app
-	json    bool
-	noColor bool
-	quiet   bool // no progress is shown
-	plain   bool // progress is a log, on a terminal too
-	most    int  // concurrent image pulls and builds; 0 means the default
-	load    compose.Options
-	naming  *pflag.FlagSet // the flags that name an app
-
-	client    *api.Client
-	remote    *cluster.Context // that client dials; nil for a socket
-	staleOnce sync.Once
-}
-
-func (a *app) root() *cobra.Command {
+// newRoot returns the holdfast command with all its subcommands.
+func newRoot(cli *command.CLI) *cobra.Command {
 	root := &cobra.Command{
 		Use:           "holdfast",
 		Short:         "Run stateless and stateful servers from a Compose file, on one machine or many",
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
-		RunE:          unknownCommand,
+		RunE:          command.Unknown,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
-			if err := a.checkOS(cmd); err != nil {
+			if err := checkOS(cli, cmd); err != nil {
 				return err
 			}
-			_, err := a.choice()
-			return cmp.Or(err, a.checkEngine(cmd))
+			_, err := cli.Endpoint()
+			return cmp.Or(err, checkEngine(cli, cmd))
 		},
 	}
-	root.SetIn(a.Stdin)
-	root.SetOut(a.Stdout)
-	root.SetErr(a.Stderr)
+	root.SetIn(cli.Stdin)
+	root.SetOut(cli.Stdout)
+	root.SetErr(cli.Stderr)
 	root.SetFlagErrorFunc(flagError)
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.SetHelpCommand(&cobra.Command{Hidden: true, Use: "no-help"})
-	a.globalFlags(root)
+	cli.AddGlobalFlags(root)
 	root.TraverseChildren = true // flags that name an app may stand before the command, as with docker compose
-	a.composeFlags(root)
-	a.naming = a.namingFlags()
-	a.projectFlags(root)
+	cli.AddComposeFlags(root)
+	cli.AddProjectFlags(root)
 	for _, g := range groups {
 		root.AddGroup(&cobra.Group{ID: g.id, Title: g.title})
 		for _, c := range g.commands {
-			cmd := c(a)
+			cmd := c(cli)
 			cmd.GroupID = g.id
 			if g.project {
-				a.projectFlags(cmd)
+				cli.AddProjectFlags(cmd)
 			}
 			root.AddCommand(cmd)
 		}
 	}
 	root.SetHelpCommandGroupID("node") // otherwise help ends with an empty group
-	root.AddCommand(a.gatewayCommand())
-	root.AddCommand(a.processCommand("session-store", "session store", a.SessionStore), a.processCommand("storage", "storage", a.Storage))
-	if a.Tunnel != nil {
-		root.AddCommand(a.tunnelCommand())
-	}
-	if a.DatabaseManager != nil {
-		root.AddCommand(a.databaseManagerCommand())
-	}
-	if a.AgonesSidecar != nil {
-		root.AddCommand(a.agonesCommand())
-	}
-	if a.KubePod != nil {
-		root.AddCommand(a.kubePodCommand())
-	}
-	if a.Supervisor != nil {
-		root.AddCommand(a.supervisorCommand())
-	}
-	upgrade := a.clusterUpgradeCommand() // also offered here, where users look for it
+	root.AddCommand(agent.ProcessCommands(cli)...)
+	upgrade := cluster.UpgradeCommand(cli) // also offered here, where users look for it
 	upgrade.Hidden = true
 	root.AddCommand(upgrade)
 	mergeFlags(root)
@@ -135,153 +112,62 @@ func mergeFlags(cmd *cobra.Command) {
 var groups = []struct {
 	id, title string
 	project   bool
-	commands  []func(*app) *cobra.Command
+	commands  []func(*command.CLI) *cobra.Command
 }{
-	{"run", "Run an app:", true, []func(*app) *cobra.Command{
-		(*app).upCommand, (*app).downCommand, (*app).runCommand, (*app).planCommand, (*app).configCommand, (*app).buildCommand, (*app).pullCommand, (*app).watchCommand,
-		(*app).kubeCommand,
+	{"run", "Run an app:", true, []func(*command.CLI) *cobra.Command{
+		app.UpCommand, app.DownCommand, app.RunCommand, app.PlanCommand, app.ConfigCommand, image.BuildCommand, image.PullCommand, app.WatchCommand,
+		kube.Command,
 	}},
-	{"look", "Inspect an app:", true, []func(*app) *cobra.Command{
-		(*app).psCommand, (*app).logsCommand, (*app).eventsCommand, (*app).topCommand, (*app).safetyCommand, (*app).drillCommand, (*app).benchCommand,
-		(*app).historyCommand, (*app).inspectCommand,
+	{"look", "Inspect an app:", true, []func(*command.CLI) *cobra.Command{
+		replica.PsCommand, replica.LogsCommand, app.EventsCommand, replica.TopCommand, app.SafetyCommand, drill.Command, bench.Command,
+		service.HistoryCommand, app.InspectCommand,
 	}},
-	{"change", "Change an app:", true, []func(*app) *cobra.Command{
-		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).disconnectCommand, (*app).restartCommand,
-		(*app).stopCommand, (*app).startCommand, (*app).rmCommand,
-		(*app).killCommand, (*app).jobCommand, (*app).dbCommand, (*app).fleetCommand,
+	{"change", "Change an app:", true, []func(*command.CLI) *cobra.Command{
+		service.ScaleCommand, service.RollbackCommand, service.PromoteCommand, service.PauseCommand, service.ResumeCommand, service.DisconnectCommand, service.RestartCommand,
+		service.StopCommand, service.StartCommand, service.RmCommand,
+		replica.KillCommand, job.Command, db.Command, fleet.Command,
 	}},
-	{"inside", "Access replicas:", true, []func(*app) *cobra.Command{
-		(*app).execCommand, (*app).attachCommand, (*app).cpCommand, (*app).portForwardCommand,
+	{"inside", "Access replicas:", true, []func(*command.CLI) *cobra.Command{
+		replica.ExecCommand, replica.AttachCommand, replica.CpCommand, replica.PortForwardCommand,
 	}},
-	{"compose", "Docker Compose compatibility:", true, []func(*app) *cobra.Command{
-		(*app).createCommand, (*app).imagesCommand, (*app).lsCommand, (*app).portCommand, (*app).pushCommand, (*app).volumesCommand, (*app).waitCommand,
+	{"compose", "Docker Compose compatibility:", true, []func(*command.CLI) *cobra.Command{
+		app.CreateCommand, image.ComposeListCommand, app.LsCommand, replica.PortCommand, image.PushCommand, volume.ComposeListCommand, app.WaitCommand,
 	}},
-	{"node", "Manage nodes and the cluster:", false, []func(*app) *cobra.Command{
-		(*app).agentCommand, (*app).clusterCommand, (*app).consoleCommand, (*app).contextCommand, (*app).alertsCommand, (*app).metricsCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).secretCommand, (*app).sessionsCommand, (*app).ingressCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).vmCommand, (*app).versionCommand,
-		(*app).completionCommand,
+	{"node", "Manage nodes and the cluster:", false, []func(*command.CLI) *cobra.Command{
+		func(cli *command.CLI) *cobra.Command { return agent.Command(cli, app.Down) }, cluster.Command, console.Command, contexts.Command, cluster.AlertsCommand, cluster.MetricsCommand, cluster.AuditCommand, node.Command, image.Command, volume.Command, network.Command, secret.Command, sessions.Command, ingress.Command, route.Command, route.TrustCommand, node.DoctorCommand, node.VMCommand, versionCommand,
+		completionCommand,
 	}},
 }
 
-func (a *app) globalFlags(root *cobra.Command) {
-	f := root.PersistentFlags()
-	f.StringVar(&a.socket, "socket", "", "agent's socket (env HOLDFAST_SOCKET; default "+defaultSocket+")")
-	f.StringVar(&a.context, "context", "", "context to use, or local (env HOLDFAST_CONTEXT; default: the current context)")
-	f.StringVar(&a.node, "node", "", "HOST:PORT of the context's node to connect to (default: any)")
-	f.BoolVar(&a.json, "json", false, "print JSON, one document or one per line")
-	f.BoolVar(&a.noColor, "no-color", false, "disable colours (env NO_COLOR)")
+// isEarlyFlagError reports whether err is a pflag error for a flag before the command name. Cobra does not
+// pass those to flagError.
+func isEarlyFlagError(err error) bool {
+	var unknown *pflag.NotExistError
+	var invalid *pflag.InvalidValueError
+	return errors.As(err, &unknown) || errors.As(err, &invalid)
 }
 
-// composeFlags adds, hidden, the flags that docker compose accepts only before the command name.
-func (a *app) composeFlags(root *cobra.Command) {
-	f := root.Flags()
-	f.Func("ansi", "", func(when string) error {
-		a.noColor = a.noColor || when == "never"
-		return oneOf(when, "auto", "never", "always")
-	})
-	f.Func("progress", "", func(how string) error {
-		a.plain, a.quiet = how == "plain", how == "quiet"
-		return oneOf(how, "auto", "tty", "plain", "quiet")
-	})
-	f.Func("parallel", "", func(n string) (err error) {
-		a.most, err = strconv.Atoi(n)
-		return err
-	})
-	noopFlags(root, "compatibility")
-	for _, name := range []string{"ansi", "progress", "parallel"} {
-		f.Lookup(name).Hidden = true
+// flagError explains a flag that pflag refused.
+func flagError(cmd *cobra.Command, err error) error {
+	if given := cmd.Flags().Args(); cmd.HasSubCommands() && len(command.ArgNames(cmd.Use)) == 0 && len(given) > 0 {
+		return command.Unknown(cmd, given) // the flags of an unknown command are unknown too
 	}
-}
-
-// noProject annotates a command that concerns no app, although its parent does.
-const noProject = "no-project"
-
-// projectFlags adds the flags that select an app to cmd and its subcommands. A shorthand such as -f
-// is added only where it is free.
-func (a *app) projectFlags(cmd *cobra.Command) {
-	for _, sub := range cmd.Commands() {
-		a.projectFlags(sub)
+	var missing *pflag.NotExistError
+	if !errors.As(err, &missing) {
+		return command.Usagef("%s (see %s --help)", err, cmd.CommandPath())
 	}
-	if cmd.HasSubCommands() && !cmd.Runnable() || cmd.Annotations[noProject] != "" {
-		return
+	name := missing.GetSpecifiedName()
+	if missing.GetSpecifiedShortnames() != "" {
+		return command.Usagef("%s has no flag -%s (see %s --help)", cmd.CommandPath(), name, cmd.CommandPath())
 	}
-	a.naming.VisitAll(func(f *pflag.Flag) {
-		own := *f
-		if cmd.Flags().ShorthandLookup(f.Shorthand) != nil {
-			own.Shorthand = ""
+	var known []string
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if !f.Hidden {
+			known = append(known, f.Name)
 		}
-		cmd.Flags().AddFlag(&own)
 	})
-}
-
-func (a *app) namingFlags() *pflag.FlagSet {
-	f := pflag.NewFlagSet("", pflag.ContinueOnError)
-	f.StringVarP(&a.name, "app", "p", "", "app name (env HOLDFAST_APP; default: from the Compose file, or the only app)")
-	f.StringArrayVarP(&a.load.Files, "file", "f", nil, "Compose file; repeat to merge several (default: compose.yaml here or above)")
-	f.StringVar(&a.load.ProjectDir, "project-directory", "", "base directory for relative paths (default: the first file's directory)")
-	f.StringArrayVar(&a.load.EnvFiles, "env-file", nil, "file of variables to use instead of .env")
-	f.StringArrayVar(&a.load.Profiles, "profile", nil, "profile to activate (env COMPOSE_PROFILES)")
-	aliasFlag(f, "app", "project-name")
-	return f
-}
-
-const defaultSocket = "/run/holdfast/api.sock"
-
-// defaultData is the agent's default data directory.
-const defaultData = config.DefaultDataDir
-
-func (a *app) socketPath() string {
-	if a.socket != "" {
-		return a.socket
+	if near := suggest.Nearest(name, known); near != "" {
+		return command.Usagef("%s has no flag --%s: did you mean --%s?", cmd.CommandPath(), name, near)
 	}
-	if s := a.Getenv("HOLDFAST_SOCKET"); s != "" {
-		return s
-	}
-	return defaultSocket
-}
-
-// api returns the client for the local agent or the selected cluster.
-func (a *app) api() *api.Client {
-	if a.client == nil {
-		a.client = a.connect()
-		a.client.OnStale(a.warnStale)
-	}
-	return a.client
-}
-
-func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.Stdout, format, args...) }
-
-// note prints a message to standard error.
-func (a *app) note(format string, args ...any) { fmt.Fprintf(a.Stderr, format+"\n", args...) }
-
-// style is how text for w is coloured.
-func (a *app) style(w io.Writer) style {
-	return style{on: !a.noColor && a.Getenv("NO_COLOR") == "" && a.Getenv("TERM") != "dumb" && isTerminal(w)}
-}
-
-func (a *app) errStyle() style { return a.style(a.Stderr) }
-func (a *app) outStyle() style { return a.style(a.Stdout) }
-
-// credentials returns the user's credentials for ref's registry. If they cannot be read, it warns and returns none: the pull may
-// need none, or the agent may have its own.
-func (a *app) credentials(ctx context.Context, ref string) api.RegistryAuth {
-	if a.Credentials == nil {
-		return api.RegistryAuth{}
-	}
-	auth, err := a.Credentials(ctx, ref)
-	if err != nil {
-		a.note("%s pull %s without your credentials: %v", a.errStyle().yellow("note:"), ref, err)
-		return api.RegistryAuth{}
-	}
-	return auth
-}
-
-// deployer returns a Deployer for the selected cluster that reports to progress.
-func (a *app) deployer(progress deploy.Progress) *deploy.Deployer {
-	d := &deploy.Deployer{
-		Client: a.api(), Local: a.agentIsLocal(), Builder: a.Build, Credentials: a.credentials, Parallel: a.most, Progress: progress,
-	}
-	if at := a.currentKubernetes(); at != nil {
-		d.Kubernetes = func() (*kube.Installation, error) { return openInstallation(*at) }
-	}
-	return d
+	return command.Usagef("%s has no flag --%s (see %s --help)", cmd.CommandPath(), name, cmd.CommandPath())
 }

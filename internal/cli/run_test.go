@@ -8,6 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -79,7 +80,7 @@ func TestStopStartRemove(t *testing.T) {
 	if out := r.ok("ps", "-q", "web"); strings.Count(out, "\n") != 3 {
 		t.Errorf("after stop and start there are\n%s", out)
 	}
-	if got := r.run("rm", "web"); got.code != exitConflict || lastMessage(got.errout) != "service web is running: stop it first, or use --stop" {
+	if got := r.run("rm", "web"); got.code != command.ExitConflict || lastMessage(got.errout) != "service web is running: stop it first, or use --stop" {
 		t.Errorf("rm of what runs: %d %s", got.code, got.errout)
 	}
 	r.ok("stop", "web")

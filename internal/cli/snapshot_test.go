@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -23,16 +25,16 @@ func TestSnapshots(t *testing.T) {
 	out += r.ok("volume", "import", "copy", file)
 	r.env.Stdin = strings.NewReader("tar")
 	out += r.ok("volume", "import", "again") + r.ok("volume", "rm", "data@s1", "copy")
-	golden(t, "snapshots.txt", out)
+	clitest.Golden(t, "snapshots.txt", out)
 	for _, c := range []struct {
 		args string
 		code int
 		want string
 	}{
-		{"volume snapshot none", exitNotFound, `no volume "none"`},
-		{"volume restore busy", exitConflict, "volume busy is in use by arcade-db-1-x; scale its service to 0 first"},
-		{"volume rm data@s1", exitNotFound, "volume data has no snapshot s1 on this node"},
-		{"volume import data none.tar", exitUsage, "import: open none.tar: no such file or directory"},
+		{"volume snapshot none", command.ExitNotFound, `no volume "none"`},
+		{"volume restore busy", command.ExitConflict, "volume busy is in use by arcade-db-1-x; scale its service to 0 first"},
+		{"volume rm data@s1", command.ExitNotFound, "volume data has no snapshot s1 on this node"},
+		{"volume import data none.tar", command.ExitUsage, "import: open none.tar: no such file or directory"},
 	} {
 		if got := r.run(strings.Fields(c.args)...); got.code != c.code || lastMessage(got.errout) != c.want {
 			t.Errorf("%s: exit code %d, %s", c.args, got.code, got.errout)
@@ -53,8 +55,8 @@ func TestCopiesOfSnapshots(t *testing.T) {
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "lost", Node: "n2", Unavailable: "node two is dead", Policy: policy, Backups: []holdfast.Backup{
 		{Volume: "lost", Node: "n1", From: "n2", Snapshot: "s1", Taken: taken},
 	}})
-	golden(t, "copies.txt", r.ok("volume", "ls"))
-	if got := r.run("volume", "recover", "lost"); got.code != exitNotFound || !strings.Contains(got.errout, "is not bound to a node") {
+	clitest.Golden(t, "copies.txt", r.ok("volume", "ls"))
+	if got := r.run("volume", "recover", "lost"); got.code != command.ExitNotFound || !strings.Contains(got.errout, "is not bound to a node") {
 		t.Errorf("recover what the state does not know: %d, %s", got.code, got.errout)
 	}
 }

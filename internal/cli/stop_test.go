@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
@@ -54,7 +55,7 @@ func TestAgentStop(t *testing.T) {
 	if err := cmd.Wait(); err == nil || err.Error() != "signal: terminated" {
 		t.Errorf("the agent ended with %v", err)
 	}
-	if got := r.run("agent", "stop"); got.code != exitUnavailable {
+	if got := r.run("agent", "stop"); got.code != command.ExitUnavailable {
 		t.Errorf("stop of none: %d %s", got.code, got.errout)
 	}
 }

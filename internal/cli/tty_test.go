@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
@@ -171,33 +172,6 @@ func TestAttachToTerminal(t *testing.T) {
 	s.await("left arcade-web-1-r1 running")
 }
 
-func TestDetachKeys(t *testing.T) {
-	for _, tt := range []struct {
-		writes []string
-		want   string
-		left   bool
-	}{
-		{[]string{"plain"}, "plain", false},
-		{[]string{"a\x10b"}, "a\x10b", false},
-		{[]string{"a\x10", "b"}, "a\x10b", false},
-		{[]string{"\x10\x10"}, "\x10", false},
-		{[]string{"ab\x10", "\x11cd"}, "ab", true},
-		{[]string{"\x11"}, "\x11", false},
-	} {
-		var out bytes.Buffer
-		left := false
-		w := &detachWriter{w: &out, detach: func() { left = true }}
-		for _, text := range tt.writes {
-			if _, err := w.Write([]byte(text)); err != nil {
-				break
-			}
-		}
-		if out.String() != tt.want || left != tt.left {
-			t.Errorf("%q: %q, left %v", tt.writes, out.String(), left)
-		}
-	}
-}
-
 func TestUpOnTerminal(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
@@ -272,7 +246,7 @@ func TestInterruptedLook(t *testing.T) {
 		s := r.onTerminal(strings.Fields(args)...)
 		s.await(map[string]string{"logs -f": "SERVICE is up", "events -f": "app.deployed", "top": "SERVICE"}[args])
 		cancel()
-		if code := s.end(); code != exitInterrupted {
+		if code := s.end(); code != command.ExitInterrupted {
 			t.Errorf("%s: exit code %d", args, code)
 		}
 		s.slave.Close()

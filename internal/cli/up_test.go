@@ -8,8 +8,9 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/holdfast/holdfast/internal/cli/clitest"
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server"
@@ -22,7 +23,7 @@ func TestUpDryRun(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
 	out := r.ok("plan")
-	golden(t, "plan.txt", out)
+	clitest.Golden(t, "plan.txt", out)
 	// The IDs are made up of the revision, which what is sent to the agent raises: it is recorded.
 	ids := regexp.MustCompile(`(arcade-\w+-\d)-\w{6}`)
 	if dry := r.ok("up", "--dry-run"); ids.ReplaceAllString(dry, "$1") != ids.ReplaceAllString(out, "$1") {
@@ -76,30 +77,6 @@ func TestUpProgressLog(t *testing.T) {
 	}
 }
 
-func TestProgressLogOmitsQuickSteps(t *testing.T) {
-	var log strings.Builder
-	now := time.Unix(0, 0)
-	l := &live{w: &log, now: func() time.Time { return now }, told: map[string]string{}, held: map[string]time.Time{}, view: progressView{started: now}}
-	for _, step := range []struct {
-		after  time.Duration
-		status holdfast.Status
-	}{
-		{0, holdfast.Status{State: holdfast.Preparing}},
-		{time.Second, holdfast.Status{State: holdfast.Starting, Reason: "starting"}},
-		{routineDelay, holdfast.Status{State: holdfast.Starting, Reason: "starting: creating the database"}},
-		{time.Second, holdfast.Status{State: holdfast.Starting, Reason: "starting"}},
-		{routineDelay, holdfast.Status{State: holdfast.Starting, Reason: "starting"}},
-		{time.Second, holdfast.Status{State: holdfast.Failed, ExitCode: 1}},
-	} {
-		now = now.Add(step.after)
-		var s api.ServiceView
-		s.Name, s.Desired, s.Verdict.State, s.Replicas = "db", 1, api.VerdictPending, make([]api.ReplicaView, 1)
-		s.Replicas[0].ID, s.Replicas[0].Slot, s.Replicas[0].Release, s.Replicas[0].Status = "r", 1, 1, step.status
-		l.update(func(b *progressView) { b.view = &api.AppView{Services: []api.ServiceView{s}} })
-	}
-	golden(t, "progress-log.txt", log.String())
-}
-
 func TestUpFailures(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
@@ -113,17 +90,17 @@ func TestUpFailures(t *testing.T) {
 				r.project.Deployment.Services[0].Image = "x"
 				r.project.Deployment.Services[1].Image = "absent/web"
 			},
-			nil, exitNotFound, "service web: pull absent/web: the registry has no such image",
+			nil, command.ExitNotFound, "service web: pull absent/web: the registry has no such image",
 		},
 		{
-			"never pulled", func(r *rig) {}, []string{"--pull", "never"}, exitNotFound, "service web: no image nginx:1.27",
+			"never pulled", func(r *rig) {}, []string{"--pull", "never"}, command.ExitNotFound, "service web: no image nginx:1.27",
 		},
 		{
-			"rolled back", func(r *rig) { r.agent.World.Fail("web", "exit code 1 at once") }, nil, exitRollout,
+			"rolled back", func(r *rig) { r.agent.World.Fail("web", "exit code 1 at once") }, nil, command.ExitRollout,
 			"service web was rolled back to release 0: exit code 1 at once",
 		},
 		{
-			"build", func(r *rig) { r.project.Sources["api"] = holdfast.ImageSource{Ref: "bad"} }, nil, exitUsage,
+			"build", func(r *rig) { r.project.Sources["api"] = holdfast.ImageSource{Ref: "bad"} }, nil, command.ExitUsage,
 			"service api: build bad: no source",
 		},
 	} {
@@ -152,10 +129,10 @@ func TestUpTimeout(t *testing.T) {
 	r.project = arcade("nginx:1.27")
 	got := r.run("up", "--wait-timeout", "100ms")
 	const want = "not done after 100ms (--wait-timeout); the rollout continues: holdfast ps, holdfast events -f"
-	if got.code != exitRollout || lastMessage(got.errout) != want {
+	if got.code != command.ExitRollout || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
-	if got := r.run("up", "--detach", "--wait-timeout", "100ms"); got.code != exitRollout {
+	if got := r.run("up", "--detach", "--wait-timeout", "100ms"); got.code != command.ExitRollout {
 		t.Errorf("detached, though nothing has started: exit code %d\n%s", got.code, got.errout)
 	}
 }
@@ -168,18 +145,18 @@ func TestUpStartsAnAgent(t *testing.T) {
 	run := filepath.Join(t.TempDir(), "run")
 	r.vars["HOLDFAST_SOCKET"] = filepath.Join(run, "api.sock")
 	var args []string
-	r.env.Spawn = func(a []string, logFile string) (Spawned, error) {
+	r.env.Spawn = func(a []string, logFile string) (command.Spawned, error) {
 		args = a
 		srv, err := server.New(r.agent.Config())
 		if err != nil {
-			return Spawned{}, err
+			return command.Spawned{}, err
 		}
 		l, err := server.Listen(filepath.Join(run, "api.sock"))
 		if err != nil {
-			return Spawned{}, err
+			return command.Spawned{}, err
 		}
 		go srv.Serve(t.Context(), l)
-		return Spawned{PID: 77, Done: make(chan error)}, os.WriteFile(logFile, nil, 0o600)
+		return command.Spawned{PID: 77, Done: make(chan error)}, os.WriteFile(logFile, nil, 0o600)
 	}
 	got := r.run("up")
 	if got.code != 0 || strings.Join(args, " ") != "agent --run "+run {
@@ -197,14 +174,14 @@ func TestUpAgentThatEnds(t *testing.T) {
 	r.project = arcade("nginx:1.27")
 	run := filepath.Join(t.TempDir(), "run")
 	r.vars["HOLDFAST_SOCKET"] = filepath.Join(run, "api.sock")
-	r.env.Spawn = func(_ []string, logFile string) (Spawned, error) {
+	r.env.Spawn = func(_ []string, logFile string) (command.Spawned, error) {
 		done := make(chan error, 1)
 		done <- errors.New("exit status 2")
-		return Spawned{PID: 77, Done: done}, os.WriteFile(logFile, []byte("level=ERROR msg=\"no space\"\n"), 0o600)
+		return command.Spawned{PID: 77, Done: done}, os.WriteFile(logFile, []byte("level=ERROR msg=\"no space\"\n"), 0o600)
 	}
 	got := r.run("up")
 	want := "the agent exited during startup (exit status 2); last lines of " + run + "/agent.log:\n  level=ERROR msg=\"no space\""
-	if got.code != exitUnavailable || lastMessage(got.errout) != want {
+	if got.code != command.ExitUnavailable || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
 }
@@ -219,7 +196,7 @@ func TestDownDeletesVolumes(t *testing.T) {
 	r.ok("up")
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "arcade_data"})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "shared"})
-	golden(t, "plan-down.txt", r.ok("down", "--dry-run"))
+	clitest.Golden(t, "plan-down.txt", r.ok("down", "--dry-run"))
 	r.ok("down", "--volumes")
 	left, err := r.agent.Client.Volumes(t.Context())
 	if err != nil || len(left) != 1 || left[0].Name != "shared" {
@@ -241,7 +218,7 @@ func TestDownDeletesVolumesOfWhatIsDown(t *testing.T) {
 	if err := os.WriteFile("compose.yaml", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.run("down"); got.code != exitNotFound {
+	if got := r.run("down"); got.code != command.ExitNotFound {
 		t.Errorf("down of nothing: exit code %d: %s", got.code, got.errout)
 	}
 	if out := r.ok("down", "--volumes", "--dry-run"); out != "would delete arcade_data, scores\n" {
@@ -253,7 +230,7 @@ func TestDownDeletesVolumesOfWhatIsDown(t *testing.T) {
 	if out := r.ok("volume", "ls", "--quiet"); out != "taken\narcade_eu_data\nshared\n" {
 		t.Errorf("left are %q", out)
 	}
-	if got := r.run("down", "--volumes"); got.code != exitNotFound {
+	if got := r.run("down", "--volumes"); got.code != command.ExitNotFound {
 		t.Errorf("with nothing left: exit code %d: %s", got.code, got.errout)
 	}
 }
@@ -270,13 +247,13 @@ func TestUpUnreachable(t *testing.T) {
 		api.Problem{App: "arcade", Service: "web", What: "tcp 0.0.0.0:8080 is taken"},
 		api.Problem{App: "other", Service: "web", What: "tcp 0.0.0.0:9090 is taken"})
 	got := r.run("up")
-	if got.code != exitUnavailable || lastMessage(got.errout) != want {
+	if got.code != command.ExitUnavailable || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
 	if !strings.Contains(got.out, "http://arcade.test/") {
 		t.Errorf("up does not say where the rest is:\n%s", got.out)
 	}
-	golden(t, "ps-unreachable.txt", r.ok("ps"))
+	clitest.Golden(t, "ps-unreachable.txt", r.ok("ps"))
 	info, err := r.agent.Client.Info(t.Context())
 	if err != nil || len(info.Problems) != 3 {
 		t.Errorf("info is %+v, %v", info, err)
@@ -300,14 +277,14 @@ func TestUpTellsWhy(t *testing.T) {
 		&holdfast.Status{ID: "arcade-api-1-a", State: holdfast.Failed, ExitCode: 3})
 	r.agent.Logs.Write("arcade-api-1-a", servertest.Epoch, "stderr", "no DATABASE_URL")
 	r.agent.Logs.End("arcade-api-1-a")
-	status := r.rollout("arcade")
+	status := clitest.Rollout(t, r.agent, "arcade")
 	done := status.Done
 	d := deploy.Deployer{Client: r.agent.Client}
 	err := d.Failure(t.Context(), status.App, status.Failures)
 	const want = "service api failed: exited with code 3\n  api.1 | no DATABASE_URL\n" +
 		"service web: waits for api, which didn't complete successfully: exited with code 3"
-	if !done || exitCode(err) != exitRollout || err.Error() != want {
-		t.Errorf("done %v, exit code %d:\n%v", done, exitCode(err), err)
+	if !done || command.ExitCode(err) != command.ExitRollout || err.Error() != want {
+		t.Errorf("done %v, exit code %d:\n%v", done, command.ExitCode(err), err)
 	}
 	out := r.ok("ps", "-p", "arcade")
 	if !strings.Contains(out, "failed") || !strings.Contains(out, "waits for api, which") {
@@ -340,17 +317,4 @@ func TestOrphans(t *testing.T) {
 	if _, err := r.agent.Client.Service(t.Context(), "arcade", "api"); err != nil {
 		t.Errorf("it was removed: %v", err)
 	}
-}
-
-// rollout returns the current status of an app whose services all count as new.
-func (r *rig) rollout(app string) api.RolloutStatus {
-	r.t.Helper()
-	for status, err := range r.agent.Client.WatchRollout(r.t.Context(), app, api.RolloutRequest{}) {
-		if err != nil {
-			r.t.Fatal(err)
-		}
-		return status
-	}
-	r.t.Fatalf("app %s is gone", app)
-	return api.RolloutStatus{}
 }

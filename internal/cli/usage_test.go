@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -130,7 +131,7 @@ func lastMessage(errout string) string {
 
 func TestWhichApp(t *testing.T) {
 	r := newRig(t)
-	if got := r.run("logs"); got.code != exitNotFound || lastMessage(got.errout) != "no app is deployed: start one with holdfast up" {
+	if got := r.run("logs"); got.code != command.ExitNotFound || lastMessage(got.errout) != "no app is deployed: start one with holdfast up" {
 		t.Errorf("with no app: %d %s", got.code, got.errout)
 	}
 	r.agent.Put(t, &holdfast.App{Name: "one"})
@@ -138,7 +139,7 @@ func TestWhichApp(t *testing.T) {
 		t.Errorf("with one app: %d %s", got.code, got.errout)
 	}
 	r.agent.Put(t, &holdfast.App{Name: "two"})
-	if got := r.run("logs"); got.code != exitUsage || lastMessage(got.errout) != "which app? name one with --app: one, two" {
+	if got := r.run("logs"); got.code != command.ExitUsage || lastMessage(got.errout) != "which app? name one with --app: one, two" {
 		t.Errorf("with two apps: %d %s", got.code, got.errout)
 	}
 	r.vars["HOLDFAST_APP"] = "two"
@@ -151,7 +152,7 @@ func TestWhichApp(t *testing.T) {
 	}
 	r.vars["COMPOSE_PROJECT_NAME"], r.vars["COMPOSE_FILE"] = "", "other.yaml"
 	const want = "no Compose file here\nname the app with --app to skip loading the Compose file"
-	if got := r.run("logs"); got.code != exitUsage || lastMessage(got.errout) != want {
+	if got := r.run("logs"); got.code != command.ExitUsage || lastMessage(got.errout) != want {
 		t.Errorf("with a file that does not load: %d %s", got.code, got.errout)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/internal/store"
@@ -41,7 +42,7 @@ func TestScaleRestartRollback(t *testing.T) {
 	if out := r.ok("rollback", "--json"); !strings.Contains(out, `"what": "roll service web back from release 2 to 1"`) || strings.Contains(out, "api") {
 		t.Errorf("rollback of all printed %q", out)
 	}
-	if got := r.run("rollback"); got.code != exitConflict || lastMessage(got.errout) != "roll back app arcade: no service has an earlier release" {
+	if got := r.run("rollback"); got.code != command.ExitConflict || lastMessage(got.errout) != "roll back app arcade: no service has an earlier release" {
 		t.Errorf("rollback with nothing before: %d %s", got.code, got.errout)
 	}
 }
@@ -49,7 +50,7 @@ func TestScaleRestartRollback(t *testing.T) {
 func TestPauseAndResume(t *testing.T) {
 	r := newRig(t)
 	r.deployed()
-	if got := r.run("pause", "web"); got.code != exitConflict || lastMessage(got.errout) != "pause web: no rollout is running" {
+	if got := r.run("pause", "web"); got.code != command.ExitConflict || lastMessage(got.errout) != "pause web: no rollout is running" {
 		t.Errorf("pause with no rollout: %d %s", got.code, got.errout)
 	}
 	r.agent.World.Hold("web")
@@ -66,7 +67,7 @@ func TestPauseAndResume(t *testing.T) {
 	if out := r.ok("resume", "web"); out != "resume the rollout of release 2 of service web\n" {
 		t.Errorf("resume printed %q", out)
 	}
-	if got := r.run("resume", "web"); got.code != exitConflict || lastMessage(got.errout) != "resume web: its rollout is not paused" {
+	if got := r.run("resume", "web"); got.code != command.ExitConflict || lastMessage(got.errout) != "resume web: its rollout is not paused" {
 		t.Errorf("resume twice: %d %s", got.code, got.errout)
 	}
 }
@@ -124,7 +125,7 @@ func TestCopy(t *testing.T) {
 			t.Errorf("%s holds %q, %v", path, got, err)
 		}
 	}
-	if got := r.run("cp", "one", "web:/absent/"); got.code != exitUsage || lastMessage(got.errout) != "/absent/ is not a directory in arcade-web-1-r1" {
+	if got := r.run("cp", "one", "web:/absent/"); got.code != command.ExitUsage || lastMessage(got.errout) != "/absent/ is not a directory in arcade-web-1-r1" {
 		t.Errorf("into no directory: %d %s", got.code, got.errout)
 	}
 	if out := r.ok("cp", "web:/srv/one", "-"); !strings.HasPrefix(out, "one\x00") {
@@ -258,7 +259,7 @@ func TestImageBuild(t *testing.T) {
 		t.Errorf("build printed %q", out)
 	}
 	r.project.Sources = nil
-	if got := r.run("image", "build"); got.code != exitNotFound {
+	if got := r.run("image", "build"); got.code != command.ExitNotFound {
 		t.Errorf("with nothing to build: %d %s", got.code, got.errout)
 	}
 }

@@ -7,34 +7,36 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
+	"github.com/holdfast/holdfast/internal/cli/output"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-func (a *app) versionCommand() *cobra.Command {
+func versionCommand(cli *command.CLI) *cobra.Command {
 	var short bool
-	var f format
+	var f command.Format
 	cmd := &cobra.Command{
 		Use:   "version",
 		Short: "Print the client and agent versions",
-		Args:  args(0, 0),
+		Args:  command.Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case short:
-				a.printf("%s\n", strings.TrimPrefix(a.Version, "v"))
+				cli.Printf("%s\n", strings.TrimPrefix(cli.Version, "v"))
 				return nil
-			case f.custom():
-				return printRows(a, f, false, []versionRow{{a.Version}})
+			case f.IsCustom():
+				return command.PrintRows(cli, f, false, []versionRow{{cli.Version}})
 			}
-			info, err := a.api().Info(cmd.Context())
-			if err != nil && !errors.Is(err, holdfast.ErrUnavailable) && !a.noEndpoint() {
+			info, err := cli.API().Info(cmd.Context())
+			if err != nil && !errors.Is(err, holdfast.ErrUnavailable) && !cli.NoEndpoint() {
 				return err
 			}
-			return a.printVersion(info, err == nil)
+			return printVersion(cli, info, err == nil)
 		},
 	}
 	cmd.Flags().BoolVar(&short, "short", false, "print only the client version")
-	f.register(cmd)
+	f.Register(cmd)
 	return cmd
 }
 
@@ -43,23 +45,23 @@ type versionRow struct {
 	Version string `json:"version"`
 }
 
-func (a *app) printVersion(info api.Info, answered bool) error {
-	if a.json {
-		out := map[string]any{"client": a.Version, "go": runtime.Version()}
+func printVersion(cli *command.CLI, info api.Info, answered bool) error {
+	if cli.JSON {
+		out := map[string]any{"client": cli.Version, "go": runtime.Version()}
 		if answered {
 			out["agent"] = info
 		}
-		return a.printJSON(out)
+		return cli.PrintJSON(out)
 	}
-	a.printf("client  %s (%s)\n", a.Version, runtime.Version())
+	cli.Printf("client  %s (%s)\n", cli.Version, runtime.Version())
 	if answered {
-		a.printf("agent   %s (pid %d, up %s, node %s, %s)\n", info.Version, info.PID, since(a.Now(), info.Started), info.Node, a.endpointName())
+		cli.Printf("agent   %s (pid %d, up %s, node %s, %s)\n", info.Version, info.PID, output.Age(cli.Now(), info.Started), info.Node, cli.EndpointName())
 		return nil
 	}
-	if a.noEndpoint() {
-		a.printf("agent   no cluster is selected\n")
+	if cli.NoEndpoint() {
+		cli.Printf("agent   no cluster is selected\n")
 		return nil
 	}
-	a.printf("agent   not responding on %s\n", a.endpointName())
+	cli.Printf("agent   not responding on %s\n", cli.EndpointName())
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
@@ -37,7 +38,7 @@ func TestVolumeImportOfADirectory(t *testing.T) {
 	if v, err := r.agent.Client.Volume(t.Context(), "shop_db"); err != nil || v.SizeBytes != int64(packed.Len()) {
 		t.Errorf("it got %+v, %v; want %d bytes", v, err, packed.Len())
 	}
-	if got := r.run("volume", "import", "other", "shop_db"); got.code != exitUsage ||
+	if got := r.run("volume", "import", "other", "shop_db"); got.code != command.ExitUsage ||
 		lastMessage(got.errout) != "import: shop_db is where Docker keeps a volume; the volume's data is in shop_db/_data" {
 		t.Errorf("the directory above: exit code %d: %s", got.code, got.errout)
 	}

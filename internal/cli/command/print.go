@@ -1,0 +1,158 @@
+package command
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast/internal/cli/output"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/pkg/api"
+)
+
+// PrintJSON prints v as one indented document.
+func (cli *CLI) PrintJSON(v any) error {
+	enc := json.NewEncoder(cli.Stdout)
+	enc.SetIndent("", "  ")
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(v); err != nil {
+		return fmt.Errorf("print: %w", err)
+	}
+	return nil
+}
+
+// PrintJSONLine prints v as one line of JSON.
+func (cli *CLI) PrintJSONLine(v any) error {
+	enc := json.NewEncoder(cli.Stdout)
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(v); err != nil {
+		return fmt.Errorf("print: %w", err)
+	}
+	return nil
+}
+
+// TimeAgo formats t as "3m ago", or as "never" if it is zero.
+func (cli *CLI) TimeAgo(t time.Time) string {
+	if t.IsZero() {
+		return "never"
+	}
+	return output.Duration(cli.Now().Sub(t)) + " ago"
+}
+
+// PrintNotes prints the server's remarks on a change to standard error.
+func (cli *CLI) PrintNotes(changes api.Changes) {
+	for _, n := range changes.Notes {
+		cli.Note("%s %s: %s", cli.ErrStyle().Yellow("note:"), n.What, n.Reason)
+	}
+}
+
+// RemoveEach removes names one by one and prints those that are gone.
+func (cli *CLI) RemoveEach(names []string, remove func(string) error) error {
+	for i, n := range names {
+		if err := remove(n); err != nil {
+			if cli.JSON && i > 0 {
+				cli.Note("removed: %s", strings.Join(names[:i], ", "))
+			}
+			return err
+		}
+		if !cli.JSON {
+			cli.Printf("removed %s\n", n)
+		}
+	}
+	if cli.JSON {
+		return cli.PrintJSON(map[string][]string{"removed": names})
+	}
+	return nil
+}
+
+// PrintPruned prints what a prune removed, or returns its error. noun names one of the removed objects.
+func (cli *CLI) PrintPruned(p api.Pruned, noun string, err error) error {
+	if err != nil {
+		return err
+	}
+	if cli.JSON {
+		return cli.PrintJSON(p)
+	}
+	for _, n := range p.Removed {
+		cli.Printf("removed %s\n", n)
+	}
+	cli.Printf("removed %s, %s freed\n", output.Plural(len(p.Removed), noun), output.Size(p.FreedBytes))
+	return nil
+}
+
+// StartProgress starts a progress display on standard error, so that standard output can be piped. The caller closes it.
+func (cli *CLI) StartProgress(title string) *output.Progress {
+	w := cli.Stderr
+	if cli.Quiet {
+		w = io.Discard
+	}
+	return output.NewProgress(w, output.IsTerminal(w) && cli.Getenv("TERM") != "dumb" && !cli.JSON && !cli.plain, cli.ErrStyle(), cli.Now, title)
+}
+
+// Printf prints to standard output.
+func (cli *CLI) Printf(format string, args ...any) { fmt.Fprintf(cli.Stdout, format, args...) }
+
+// Note prints a message to standard error.
+func (cli *CLI) Note(format string, args ...any) { fmt.Fprintf(cli.Stderr, format+"\n", args...) }
+
+// style is how text for w is coloured.
+func (cli *CLI) style(w io.Writer) output.Style {
+	return output.Style{On: !cli.noColor && cli.Getenv("NO_COLOR") == "" && cli.Getenv("TERM") != "dumb" && output.IsTerminal(w)}
+}
+
+// ErrStyle returns the style for standard error.
+func (cli *CLI) ErrStyle() output.Style { return cli.style(cli.Stderr) }
+
+// OutStyle returns the style for standard output.
+func (cli *CLI) OutStyle() output.Style { return cli.style(cli.Stdout) }
+
+// WriteFileAtomic writes r to a file that only its owner can read. On error it leaves no partial file.
+func WriteFileAtomic(file string, r io.Reader) error {
+	f, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return Usagef("export: %s", err)
+	}
+	_, err = io.Copy(f, r)
+	if closing := f.Close(); err == nil {
+		err = closing
+	}
+	if err == nil {
+		err = durable.Rename(f.Name(), file)
+	}
+	if err != nil {
+		os.Remove(f.Name()) //nolint:errcheck // the first error is told
+	}
+	return err
+}
+
+// PrintSample prints one sample of a series: as a line of JSON, as a single table if once is set, or over the previous table.
+func (cli *CLI) PrintSample(screen *output.Redraw, rows any, t *output.Table, once bool) error {
+	switch {
+	case cli.JSON:
+		return cli.PrintJSONLine(rows)
+	case once:
+		return t.Write(cli.Stdout)
+	}
+	return screen.Draw(t.Lines())
+}
+
+// PrintChanges prints what a command changed or would change, with reasons. It prints none if there are no changes.
+func (cli *CLI) PrintChanges(ctx context.Context, c api.Changes, none string) error {
+	if cli.JSON {
+		return cli.PrintJSON(c)
+	}
+	if len(c.Changes) == 0 {
+		cli.Printf("%s\n", none)
+		return nil
+	}
+	named := cli.NodeNamer(ctx)
+	t := output.NewTable("CHANGE", "REASON")
+	for _, ch := range c.Changes {
+		t.AddRow(named.Replace(output.ShortDigests(ch.What)), named.Replace(output.ShortDigests(ch.Reason)))
+	}
+	return t.Write(cli.Stdout)
+}

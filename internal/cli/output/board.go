@@ -1,0 +1,248 @@
+package output
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast/internal/deploy"
+	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/pkg/holdfast"
+)
+
+// job is a task shown next to the rollout, such as an image build or pull.
+type job struct {
+	name     string // "pull nginx:1.27"
+	detail   string
+	current  int64
+	total    int64
+	started  time.Time
+	finished time.Time
+	err      error
+}
+
+// board is the state that a waiting command displays. Rendering it has no side effects.
+type board struct {
+	title    string
+	started  time.Time
+	jobs     []*job
+	view     *api.AppView
+	detached bool // the command waits only until replicas have started
+}
+
+var spinner = []string{"⠋", "⠙", "⠹", "⠸", "⠼", "⠴", "⠦", "⠧", "⠇", "⠏"}
+
+// lines renders the view for a terminal of the given size. frame selects the spinner frame.
+func (b *board) lines(st Style, now time.Time, frame, width, height int) []string {
+	out := []string{st.Bold(b.title) + "  " + st.Dim(Duration(now.Sub(b.started)))}
+	for _, j := range b.jobs {
+		out = append(out, j.line(st, now, frame))
+	}
+	if b.view != nil {
+		for i := range b.view.Services {
+			out = append(out, b.service(st, now, frame, &b.view.Services[i])...)
+		}
+	}
+	if height > 1 && len(out) > height-1 {
+		rest := len(out) - (height - 2)
+		out = append(out[:height-2], st.Dim(fmt.Sprintf("  … %d more lines", rest)))
+	}
+	for i := range out {
+		out[i] = clip(strings.TrimRight(out[i], " "), width)
+	}
+	return out
+}
+
+func (j *job) line(st Style, now time.Time, frame int) string {
+	mark, until, detail := st.Yellow(spin(frame)), now, j.detail
+	switch {
+	case errors.Is(j.err, deploy.ErrStopped):
+		mark, until, detail = st.Dim("–"), j.finished, "stopped"
+	case j.err != nil:
+		mark, until, detail = st.Red("✘"), j.finished, st.Red(j.err.Error())
+	case !j.finished.IsZero():
+		mark, until = st.Green("✔"), j.finished
+	case j.total > 0:
+		detail = bar(j.current, j.total, 20) + " " + Size(j.current) + " of " + Size(j.total)
+	}
+	return fmt.Sprintf(" %s %s  %s  %s", mark, j.name, st.Dim(Duration(until.Sub(j.started))), detail)
+}
+
+func spin(frame int) string { return spinner[frame%len(spinner)] }
+
+// bar is a progress bar of width characters.
+func bar(current, total int64, width int) string {
+	n := int(min(current, total) * int64(width) / max(total, 1))
+	return "[" + strings.Repeat("█", n) + strings.Repeat("░", width-n) + "]"
+}
+
+// service draws a service, and its replicas while they are waited for.
+func (b *board) service(st Style, now time.Time, frame int, s *api.ServiceView) []string {
+	state, why := s.Verdict.State, s.Verdict.Reason
+	mark := st.Yellow(spin(frame))
+	switch state {
+	case api.VerdictReached:
+		mark = st.Green("✔")
+	case api.VerdictFailed:
+		mark = st.Red("✘")
+	}
+	count := fmt.Sprintf("%d/%d ready", s.Updated, s.Desired)
+	switch {
+	case s.Removing:
+		count = fmt.Sprintf("%d left", CountActive(s))
+	case s.Mode == holdfast.Job:
+		count = "job"
+	}
+	head := fmt.Sprintf(" %s %-14s %-9s  release %d  %s", mark, s.Name, count, s.Release, phaseText(s))
+	if state != api.VerdictFailed && s.Backoff.Until.After(now) {
+		head += "  " + st.Red("retry in "+Duration(s.Backoff.Until.Sub(now))+": "+s.Backoff.Reason)
+	} else if why != "" {
+		head += "  " + st.Red(why)
+	}
+	out := []string{head}
+	if state != api.VerdictPending {
+		return out
+	}
+	for _, r := range s.Replicas {
+		if b.shown(s, r) {
+			out = append(out, replicaLine(st, now, frame, s, r))
+		}
+	}
+	return out
+}
+
+// shown reports whether to display r. It hides replicas that exited successfully and failed
+// replicas of earlier releases.
+func (b *board) shown(s *api.ServiceView, r api.ReplicaView) bool {
+	return !r.Status.State.Ended() || r.Status.State == holdfast.Failed && r.Release == s.Release
+}
+
+func replicaLine(st Style, now time.Time, frame int, s *api.ServiceView, r api.ReplicaView) string {
+	mark, took := st.Yellow(spin(frame)), now.Sub(r.Created)
+	switch {
+	case r.Status.State == holdfast.Failed:
+		mark, took = st.Red("✘"), r.Status.Finished.Sub(r.Created)
+	case r.Desired == holdfast.Stop:
+		mark, took = st.Dim("↓"), now.Sub(r.StopSince)
+	case r.Status.Ready:
+		mark, took = st.Green("✔"), r.Status.ReadyAt.Sub(r.Created)
+	}
+	line := fmt.Sprintf("     %s %s.%d  r%d  %s  %s", mark, s.Name, r.Slot, r.Release, progressState(r), st.Dim(Duration(took)))
+	if why := ReplicaReason(r); why != "" {
+		line += "  " + why
+	}
+	return line
+}
+
+// progressState returns the replica's state as one word, or "ready" if it is ready.
+func progressState(r api.ReplicaView) string {
+	if r.Status.Ready && r.Status.State == holdfast.Running && r.Desired == holdfast.Run {
+		return "ready"
+	}
+	return ReplicaState(r)
+}
+
+func phaseText(s *api.ServiceView) string {
+	switch {
+	case s.Removing:
+		return "removing"
+	case s.Paused:
+		return "paused"
+	case s.Rollout.Phase == holdfast.Done || s.Rollout.Phase == "":
+		return ""
+	}
+	return string(s.Rollout.Phase)
+}
+
+// fact is one line of the plain progress log. It is printed when the text for its key changes.
+type fact struct {
+	key, text string
+	routine   bool // a step that normally passes quickly, and is printed only if it does not
+}
+
+// facts returns the current lines of the plain progress log.
+func (b *board) facts() []fact {
+	var out []fact
+	for _, j := range b.jobs {
+		out = append(out, fact{"job " + j.name, j.fact(), false})
+	}
+	if b.view == nil {
+		return out
+	}
+	for i := range b.view.Services {
+		s := &b.view.Services[i]
+		for _, r := range s.Replicas {
+			notable := progressState(r) == "ready" || r.Status.State == holdfast.Failed || r.WaitsForClients()
+			out = append(out, fact{r.ID, replicaFact(s, r), !notable})
+		}
+		out = append(out, fact{"service " + s.Name, b.serviceFact(s), s.Verdict.State == api.VerdictPending && s.Verdict.Reason == "" && !s.Paused})
+	}
+	return out
+}
+
+func (j *job) fact() string {
+	switch {
+	case errors.Is(j.err, deploy.ErrStopped):
+		return j.name + ": stopped"
+	case j.err != nil:
+		return j.name + ": failed after " + Duration(j.finished.Sub(j.started)) // the command prints the error itself when it exits
+	case !j.finished.IsZero():
+		return j.name + ": done in " + Duration(j.finished.Sub(j.started)) + suffix(j.detail)
+	}
+	return j.name
+}
+
+func suffix(detail string) string {
+	if detail == "" {
+		return ""
+	}
+	return ", " + detail
+}
+
+func replicaFact(s *api.ServiceView, r api.ReplicaView) string {
+	text := s.Name + "." + strconv.Itoa(r.Slot) + " (release " + strconv.Itoa(r.Release) + "): " + progressState(r)
+	if progressState(r) == "ready" {
+		return text + " after " + Duration(r.Status.ReadyAt.Sub(r.Created))
+	}
+	if r.WaitsForClients() {
+		return text + ": waiting for its clients to leave (holdfast disconnect " + s.Name + " ends the wait)"
+	}
+	if r.InFlight > 0 {
+		return text // the number of requests in flight changes too often for a log
+	}
+	if why := ReplicaReason(r); why != "" {
+		text += ": " + why
+	}
+	return text
+}
+
+func (b *board) serviceFact(s *api.ServiceView) string {
+	if s.Removing {
+		return s.Name + ": removing, " + Plural(CountActive(s), "replica") + " left"
+	}
+	state, why := s.Verdict.State, s.Verdict.Reason
+	if s.Mode == holdfast.Job {
+		return s.Name + ": job, release " + strconv.Itoa(s.Release)
+	}
+	text := s.Name + ": " + strconv.Itoa(s.Updated) + " of " + strconv.Itoa(s.Desired) + " ready"
+	switch state {
+	case api.VerdictReached:
+		how := " done"
+		if b.detached {
+			how = " started"
+		}
+		text += ", release " + strconv.Itoa(s.Release) + how
+	case api.VerdictFailed:
+		return s.Verdict.Message
+	default:
+		if p := phaseText(s); p != "" {
+			text += ", " + p
+		}
+	}
+	if why != "" {
+		text += ": " + why
+	}
+	return text
+}
