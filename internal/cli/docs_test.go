@@ -30,7 +30,7 @@ func TestDocs(t *testing.T) {
 	b.WriteString(head + mark)
 	root := newRoot(&command.CLI{Env: command.Env{Getenv: func(string) string { return "" }}})
 	for _, g := range root.Groups() {
-		fmt.Fprintf(&b, "\n## %s\n", strings.TrimSuffix(g.Title, ":"))
+		fmt.Fprintf(&b, "\n## %s\n", g.Title)
 		for _, cmd := range root.Commands() {
 			if cmd.GroupID == g.ID {
 				describe(&b, cmd)

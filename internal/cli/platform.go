@@ -11,12 +11,12 @@ import (
 )
 
 // nodeCommands are the commands that, with their subcommands, act on this machine as a node.
-var nodeCommands = []string{"agent", "doctor", "gateway", "session-store", "storage", "trust", "vm"}
+var nodeCommands = []string{"agent", "doctor", "gateway", "session-store", "storage", "trust", "vm", "node doctor", "node vm", "route trust"}
 
 // checkOS returns ErrUnsupported if cmd cannot run on this operating system.
 func checkOS(cli *command.CLI, cmd *cobra.Command) error {
-	words := strings.Fields(cmd.CommandPath())
-	if !cli.OnLinux() && len(words) > 1 && slices.Contains(nodeCommands, words[1]) {
+	within := func(name string) bool { return strings.HasPrefix(cmd.CommandPath()+" ", "holdfast "+name+" ") }
+	if !cli.OnLinux() && slices.ContainsFunc(nodeCommands, within) {
 		return command.NeedsLinux(cmd.CommandPath())
 	}
 	return nil

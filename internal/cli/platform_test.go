@@ -16,7 +16,7 @@ func TestClientWithoutAContext(t *testing.T) {
 	r := newRig(t)
 	r.env.OS, r.project = "darwin", arcade("nginx:1.27")
 	clear(r.vars)
-	for _, args := range []string{"agent", "agent install", "agent stop", "agent uninstall --purge", "doctor", "gateway", "session-store", "trust", "up", "ps"} {
+	for _, args := range []string{"agent", "agent install", "agent stop", "agent uninstall --purge", "doctor", "gateway", "session-store", "trust", "node doctor", "node vm setup", "route trust", "up", "ps"} {
 		got := r.run(strings.Fields(args)...)
 		if got.code != command.ExitUnsupported || !strings.Contains(got.errout, "needs Linux") || !strings.Contains(got.errout, "holdfast context add") {
 			t.Errorf("%s: exit code %d\n%s", args, got.code, got.errout)

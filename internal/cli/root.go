@@ -9,29 +9,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/holdfast/holdfast/internal/cli/agent"
-	"github.com/holdfast/holdfast/internal/cli/app"
-	"github.com/holdfast/holdfast/internal/cli/bench"
-	"github.com/holdfast/holdfast/internal/cli/cluster"
 	"github.com/holdfast/holdfast/internal/cli/command"
-	"github.com/holdfast/holdfast/internal/cli/console"
-	"github.com/holdfast/holdfast/internal/cli/contexts"
-	"github.com/holdfast/holdfast/internal/cli/db"
-	"github.com/holdfast/holdfast/internal/cli/drill"
-	"github.com/holdfast/holdfast/internal/cli/fleet"
-	"github.com/holdfast/holdfast/internal/cli/image"
-	"github.com/holdfast/holdfast/internal/cli/ingress"
-	"github.com/holdfast/holdfast/internal/cli/job"
-	"github.com/holdfast/holdfast/internal/cli/kube"
-	"github.com/holdfast/holdfast/internal/cli/network"
-	"github.com/holdfast/holdfast/internal/cli/node"
 	"github.com/holdfast/holdfast/internal/cli/output"
-	"github.com/holdfast/holdfast/internal/cli/replica"
-	"github.com/holdfast/holdfast/internal/cli/route"
-	"github.com/holdfast/holdfast/internal/cli/secret"
-	"github.com/holdfast/holdfast/internal/cli/service"
-	"github.com/holdfast/holdfast/internal/cli/sessions"
-	"github.com/holdfast/holdfast/internal/cli/volume"
 	"github.com/holdfast/holdfast/internal/sys/suggest"
 )
 
@@ -79,22 +58,7 @@ func newRoot(cli *command.CLI) *cobra.Command {
 	root.TraverseChildren = true // flags that name an app may stand before the command, as with docker compose
 	cli.AddComposeFlags(root)
 	cli.AddProjectFlags(root)
-	for _, g := range groups {
-		root.AddGroup(&cobra.Group{ID: g.id, Title: g.title})
-		for _, c := range g.commands {
-			cmd := c(cli)
-			cmd.GroupID = g.id
-			if g.project {
-				cli.AddProjectFlags(cmd)
-			}
-			root.AddCommand(cmd)
-		}
-	}
-	root.SetHelpCommandGroupID("node") // otherwise help ends with an empty group
-	root.AddCommand(agent.ProcessCommands(cli)...)
-	upgrade := cluster.UpgradeCommand(cli) // also offered here, where users look for it
-	upgrade.Hidden = true
-	root.AddCommand(upgrade)
+	addCommands(cli, root)
 	mergeFlags(root)
 	return root
 }
@@ -106,37 +70,6 @@ func mergeFlags(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		mergeFlags(sub)
 	}
-}
-
-// groups lists all commands in help order. Groups with project set operate on an app.
-var groups = []struct {
-	id, title string
-	project   bool
-	commands  []func(*command.CLI) *cobra.Command
-}{
-	{"run", "Run an app:", true, []func(*command.CLI) *cobra.Command{
-		app.UpCommand, app.DownCommand, app.RunCommand, app.PlanCommand, app.ConfigCommand, image.BuildCommand, image.PullCommand, app.WatchCommand,
-		kube.Command,
-	}},
-	{"look", "Inspect an app:", true, []func(*command.CLI) *cobra.Command{
-		replica.PsCommand, replica.LogsCommand, app.EventsCommand, replica.TopCommand, app.SafetyCommand, drill.Command, bench.Command,
-		service.HistoryCommand, app.InspectCommand,
-	}},
-	{"change", "Change an app:", true, []func(*command.CLI) *cobra.Command{
-		service.ScaleCommand, service.RollbackCommand, service.PromoteCommand, service.PauseCommand, service.ResumeCommand, service.DisconnectCommand, service.RestartCommand,
-		service.StopCommand, service.StartCommand, service.RmCommand,
-		replica.KillCommand, job.Command, db.Command, fleet.Command,
-	}},
-	{"inside", "Access replicas:", true, []func(*command.CLI) *cobra.Command{
-		replica.ExecCommand, replica.AttachCommand, replica.CpCommand, replica.PortForwardCommand,
-	}},
-	{"compose", "Docker Compose compatibility:", true, []func(*command.CLI) *cobra.Command{
-		app.CreateCommand, image.ComposeListCommand, app.LsCommand, replica.PortCommand, image.PushCommand, volume.ComposeListCommand, app.WaitCommand,
-	}},
-	{"node", "Manage nodes and the cluster:", false, []func(*command.CLI) *cobra.Command{
-		func(cli *command.CLI) *cobra.Command { return agent.Command(cli, app.Down) }, cluster.Command, console.Command, contexts.Command, cluster.AlertsCommand, cluster.MetricsCommand, cluster.AuditCommand, node.Command, image.Command, volume.Command, network.Command, secret.Command, sessions.Command, ingress.Command, route.Command, route.TrustCommand, node.DoctorCommand, node.VMCommand, versionCommand,
-		completionCommand,
-	}},
 }
 
 // isEarlyFlagError reports whether err is a pflag error for a flag before the command name. Cobra does not

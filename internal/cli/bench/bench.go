@@ -1,4 +1,4 @@
-// Package bench implements `holdfast bench`. The measurements are in internal/bench.
+// Package bench implements `holdfast service bench`. The measurements are in internal/bench.
 package bench
 
 import (
@@ -29,7 +29,7 @@ type benchFlags struct {
 	clean            bool
 }
 
-// Command returns the command `holdfast bench`, with its subcommands.
+// Command returns the command `holdfast service bench`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
 	cmd := &cobra.Command{Use: "bench", Short: "Measure a service", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
 	cmd.AddCommand(isolationCommand(cli))
@@ -49,10 +49,10 @@ func isolationCommand(cli *command.CLI) *cobra.Command {
 			"an internal network, and no published ports or routes. The running app is not changed, but shares the\n" +
 			"node's CPU and memory. The scratch app is removed at the end and after ctrl-c. A run first removes the\n" +
 			"scratch apps of other runs, so start one at a time. The copy can reach Unix sockets in its bind mounts.",
-		Example: "  holdfast bench isolation                            nginx\n" +
-			"  holdfast bench isolation web --html report.html     your service, with charts\n" +
-			"  holdfast bench isolation db --replicas 10 --json\n" +
-			"  holdfast bench isolation --clean                    remove what a killed run left",
+		Example: "  holdfast service bench isolation                            nginx\n" +
+			"  holdfast service bench isolation web --html report.html     your service, with charts\n" +
+			"  holdfast service bench isolation db --replicas 10 --json\n" +
+			"  holdfast service bench isolation --clean                    remove what a killed run left",
 		Args:              command.Args(0, 1),
 		ValidArgsFunction: cli.Complete(1, command.ServiceNames),
 		RunE: func(cmd *cobra.Command, names []string) error {

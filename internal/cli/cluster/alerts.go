@@ -16,12 +16,12 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// AlertsCommand returns the command `holdfast alerts`, with its subcommands.
+// AlertsCommand returns the command `holdfast cluster alerts`, with its subcommands.
 func AlertsCommand(cli *command.CLI) *cobra.Command {
 	var failOn string
 	cmd := &cobra.Command{
 		Use: "alerts", Short: "List the problems that need an operator, and manage webhooks", Args: command.Args(0, 0),
-		Example: "  holdfast alerts --fail-on critical   exit with 1 if a node is dead or a service is down",
+		Example: "  holdfast cluster alerts --fail-on critical   exit with 1 if a node is dead or a service is down",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			level := holdfast.Severity(failOn)
 			if level != "" && level != holdfast.SeverityCritical && level != holdfast.SeverityWarning {
@@ -67,7 +67,7 @@ func webhookAddCommand(cli *command.CLI) *cobra.Command {
 		Use: "add NAME", Short: "Add a Slack-compatible webhook; its URL is read from standard input", Args: command.Args(1, -1),
 		Long: "The webhook is notified when an alert starts and when it resolves, beginning with those that are firing now.\n" +
 			"The URL is a secret: it is stored encrypted and never shown again. On a terminal, the command asks for it.",
-		Example: "  holdfast alerts webhook add ops < slack-url.txt",
+		Example: "  holdfast cluster alerts webhook add ops < slack-url.txt",
 		RunE: func(cmd *cobra.Command, given []string) (err error) {
 			if r.Name = given[0]; len(given) > 1 || !cluster.ValidName(r.Name) { // not quoted, because it may be the URL
 				return command.Usagef("want one name of letters, digits and . _ @ -; pass the URL on standard input, because it is a secret")

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// AuditCommand returns the command `holdfast audit`.
+// AuditCommand returns the command `holdfast cluster audit`.
 func AuditCommand(cli *command.CLI) *cobra.Command {
 	var follow bool
 	var app, since, tail string
@@ -20,8 +20,8 @@ func AuditCommand(cli *command.CLI) *cobra.Command {
 		Use: "audit", Short: "Print the audit log", Args: command.Args(0, 0),
 		Long: "The audit log records every change, every denied request and every connection into a replica. It\n" +
 			"stores names, never request contents. It keeps the last 10,000 entries, for up to 180 days.",
-		Example: "  holdfast audit --app shop --since 24h\n" +
-			"  holdfast audit -f",
+		Example: "  holdfast cluster audit --app shop --since 24h\n" +
+			"  holdfast cluster audit -f",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			from, err := command.ParseSince(since, cli.Now())
 			if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
+	"github.com/holdfast/holdfast/internal/cli/ingress"
 	"github.com/holdfast/holdfast/internal/cli/output"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -18,9 +19,10 @@ import (
 
 // Command returns the command `holdfast cluster`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "cluster", Short: "Manage the cluster: join tokens, users, status, backups and upgrades", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
+	cmd := &cobra.Command{Use: "cluster", Short: "Manage the cluster: status, alerts, metrics, users, ingress, backups and upgrades", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
 	cmd.AddCommand(tokenCommand(cli), userCommand(cli), statusCommand(cli), UpgradeCommand(cli), rotateCommand(cli))
 	cmd.AddCommand(backupCommand(cli), restoreCommand(cli), recoverCommand(cli), readdressCommand(cli))
+	cmd.AddCommand(AlertsCommand(cli), AuditCommand(cli), MetricsCommand(cli), ingress.Command(cli))
 	return cmd
 }
 

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// MetricsCommand returns the command `holdfast metrics`, with its subcommands.
+// MetricsCommand returns the command `holdfast cluster metrics`, with its subcommands.
 func MetricsCommand(cli *command.CLI) *cobra.Command {
 	var user, life string
 	var replace bool
@@ -26,7 +26,7 @@ func MetricsCommand(cli *command.CLI) *cobra.Command {
 		Long: "Adds a user that can only read metrics. The configuration discovers all nodes, including those that join later.\n" +
 			"Prometheus cannot renew its certificate: run the command with --replace before that expires, and after a CA\n" +
 			"rotation. That replaces the credential, and keeps the other files if they exist.",
-		Example: "  holdfast metrics setup monitoring\n  prometheus --config.file monitoring/prometheus.yml",
+		Example: "  holdfast cluster metrics setup monitoring\n  prometheus --config.file monitoring/prometheus.yml",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			lifetime, err := parseLife(life)
 			if err != nil {

@@ -119,6 +119,9 @@ var composeAlternatives = map[string]string{
 	"unpause": "use holdfast resume for a rollout, or holdfast kill --signal CONT for a process",
 }
 
+// Shortcut annotates a hidden top-level command that is also a subcommand of a noun. Unknown suggests it for a misspelling.
+const Shortcut = "shortcut"
+
 // Unknown handles the arguments of a command that only groups subcommands.
 func Unknown(cmd *cobra.Command, given []string) error {
 	if len(given) == 0 {
@@ -129,7 +132,7 @@ func Unknown(cmd *cobra.Command, given []string) error {
 	}
 	var known, below []string
 	for _, sub := range cmd.Commands() {
-		if !sub.IsAvailableCommand() {
+		if !sub.IsAvailableCommand() && sub.Annotations[Shortcut] == "" {
 			continue
 		}
 		known = append(known, sub.Name())

@@ -1,4 +1,4 @@
-// Package ingress implements `holdfast ingress`: floating IPs, health checks for load balancers, and trusted proxies.
+// Package ingress implements `holdfast cluster ingress`: floating IPs, health checks for load balancers, and trusted proxies.
 package ingress
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// Command returns the command `holdfast ingress`, with its subcommands.
+// Command returns the command `holdfast cluster ingress`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ingress", Short: "Give clients one address: floating IPs, load balancer checks, trusted proxies", Args: command.Args(0, 0),
@@ -47,7 +47,7 @@ func addCommand(cli *command.CLI) *cobra.Command {
 			"need keepalived installed, and must accept VRRP (IP protocol 112) from each other.\n\n" +
 			"On a shared network segment, choose an unused IPv4 or IPv6 address of its subnet. At a cloud provider, give a hook:\n" +
 			"the new holder runs it as root with the address and its node name, and it must route the address to that node.",
-		Example: "  holdfast ingress add-ip 192.168.1.100\n  holdfast ingress add-ip 203.0.113.7 --hook /usr/local/sbin/assign-ip",
+		Example: "  holdfast cluster ingress add-ip 192.168.1.100\n  holdfast cluster ingress add-ip 203.0.113.7 --hook /usr/local/sbin/assign-ip",
 		RunE: func(cmd *cobra.Command, given []string) (err error) {
 			if ip.Address, err = parseFloatingIP(given[0]); err != nil {
 				return err
@@ -137,7 +137,7 @@ func setCommand(cli *command.CLI) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set", Short: "Configure health checks and trusted proxies, for a load balancer or CDN", Args: command.Args(0, 0),
 		Long:    "Changes the given settings on all nodes, and keeps the others.",
-		Example: "  holdfast ingress set --health-port 7480 --drain-delay 30s\n  holdfast ingress set --trusted-proxies 192.168.1.2,198.51.100.0/24",
+		Example: "  holdfast cluster ingress set --health-port 7480 --drain-delay 30s\n  holdfast cluster ingress set --trusted-proxies 192.168.1.2,198.51.100.0/24",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var u api.IngressUpdate
 			if cmd.Flags().Changed("health-port") {

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// DoctorCommand returns the command `holdfast doctor`.
+// DoctorCommand returns the command `holdfast node doctor`.
 func DoctorCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use: "doctor", Short: "Check this machine for problems and suggest fixes", Args: command.Args(0, 0),

@@ -19,14 +19,14 @@ import (
 
 // Command returns the command `holdfast node`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "node", Short: "Manage the cluster's nodes", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
+	cmd := &cobra.Command{Use: "node", Short: "Manage the cluster's nodes, and check this machine", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
 	cmd.AddCommand(
 		addCommand(cli), listCommand(cli), inspectCommand(cli),
 		drainCommand(cli),
 		nodeVerb(cli, "undrain", "Allow scheduling on a drained node again"),
 		nodeVerb(cli, "promote", "Make a node a member, which stores the cluster state"),
 		nodeVerb(cli, "demote", "Make a node a worker, which does not store the cluster state"),
-		labelCommand(cli), removeCommand(cli),
+		labelCommand(cli), removeCommand(cli), DoctorCommand(cli), VMCommand(cli),
 	)
 	return cmd
 }

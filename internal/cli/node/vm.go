@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// VMCommand returns the command `holdfast vm`, with its subcommands.
+// VMCommand returns the command `holdfast node vm`, with its subcommands.
 func VMCommand(cli *command.CLI) *cobra.Command {
 	opt := command.VMOptions{Progress: cli.Note}
 	setup := &cobra.Command{
@@ -25,7 +25,7 @@ func VMCommand(cli *command.CLI) *cobra.Command {
 		Long: "Installs QEMU and virtiofsd, downloads the distribution's kernel for guests, and boots a trial\n" +
 			"guest. The machine's own kernel does not change. Run it as root on each node that should run VMs,\n" +
 			"and again to get a newer guest kernel.",
-		Example: "  sudo holdfast vm setup\n  sudo holdfast vm setup --emulate",
+		Example: "  sudo holdfast node vm setup\n  sudo holdfast node vm setup --emulate",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return setUpVMs(cmd.Context(), cli, opt) },
 	}
 	setup.Flags().BoolVar(&opt.Emulate, "emulate", false, "use emulation if KVM does not work: slow, and not a security boundary")

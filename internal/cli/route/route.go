@@ -1,4 +1,4 @@
-// Package route implements the commands for the gateway's routes: `holdfast route`, `holdfast trust` and `holdfast top --routes`.
+// Package route implements `holdfast route`, and the traffic table of `holdfast top --routes`.
 package route
 
 import (
@@ -18,7 +18,7 @@ import (
 
 // Command returns the command `holdfast route`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "route", Short: "Inspect the gateway's routes", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
+	cmd := &cobra.Command{Use: "route", Short: "Inspect the gateway's routes, and trust their local certificates", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
 	cmd.AddCommand(
 		&cobra.Command{
 			Use: "ls", Aliases: []string{"list"}, Short: "List the routes", Args: command.Args(0, 0),
@@ -33,7 +33,7 @@ func Command(cli *command.CLI) *cobra.Command {
 				return routeTable(routes).Write(cli.Stdout)
 			},
 		},
-		testCommand(cli),
+		testCommand(cli), TrustCommand(cli),
 	)
 	return cmd
 }

@@ -26,7 +26,7 @@ type trustStore struct {
 
 var debianTrust = trustStore{"/usr/local/share/ca-certificates", []string{"update-ca-certificates"}}
 
-// TrustCommand returns the command `holdfast trust`.
+// TrustCommand returns the command `holdfast route trust`.
 func TrustCommand(cli *command.CLI) *cobra.Command {
 	var printOnly bool
 	cmd := &cobra.Command{
@@ -35,7 +35,7 @@ func TrustCommand(cli *command.CLI) *cobra.Command {
 		Long: "Routes with tls: local use certificates from the cluster's development CA. This adds its root to the\n" +
 			"system trust store on Debian and Ubuntu, which curl and most programs use. For browsers with their\n" +
 			"own store, import the output of --print.",
-		Example: "  holdfast trust                        needs root\n  holdfast trust --print > root.pem",
+		Example: "  holdfast route trust                        needs root\n  holdfast route trust --print > root.pem",
 		Args:    command.Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := cli.RequireLocal("trust"); err != nil {

@@ -129,17 +129,17 @@ func noteChangedFiles(ctx context.Context, cli *command.CLI, services []string) 
 	}
 }
 
-// PauseCommand returns the command `holdfast pause`.
+// PauseCommand returns the command `holdfast service pause`.
 func PauseCommand(cli *command.CLI) *cobra.Command {
 	return simpleVerb(cli, "pause SERVICE...", "Pause a service's rollout", func() Call { return cli.API().Pause })
 }
 
-// ResumeCommand returns the command `holdfast resume`.
+// ResumeCommand returns the command `holdfast service resume`.
 func ResumeCommand(cli *command.CLI) *cobra.Command {
 	return simpleVerb(cli, "resume SERVICE...", "Resume a paused rollout", func() Call { return cli.API().Resume })
 }
 
-// DisconnectCommand returns the command `holdfast disconnect`.
+// DisconnectCommand returns the command `holdfast service disconnect`.
 func DisconnectCommand(cli *command.CLI) *cobra.Command {
 	cmd := simpleVerb(cli, "disconnect SERVICE...", "Stop waiting for clients to leave a service's old replicas", func() Call { return cli.API().Disconnect })
 	cmd.Long = `An update, a scale-in or a node drain waits for the TCP and UDP clients of a replica, such as the players of a game.
@@ -147,7 +147,7 @@ This command ends the wait. The replicas get their stop signal and grace period,
 	return cmd
 }
 
-// PromoteCommand returns the command `holdfast promote`.
+// PromoteCommand returns the command `holdfast service promote`.
 func PromoteCommand(cli *command.CLI) *cobra.Command {
 	cmd := serviceVerb(cli, Options{}, &cobra.Command{
 		Use: "promote SERVICE...", Short: "Promote a canary release to serve all traffic",

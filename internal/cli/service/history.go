@@ -13,13 +13,13 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// HistoryCommand returns the command `holdfast history`.
+// HistoryCommand returns the command `holdfast service history`.
 func HistoryCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use:   "history [SERVICE]",
 		Short: "List releases and their outcomes",
-		Example: "  holdfast history          all services\n" +
-			"  holdfast history web      one service",
+		Example: "  holdfast service history          all services\n" +
+			"  holdfast service history web      one service",
 		Args:              command.Args(0, 1),
 		ValidArgsFunction: cli.Complete(1, command.ServiceNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -100,7 +100,7 @@ func RollbackCommand(cli *command.CLI) *cobra.Command {
 		Long: "Rolls a service back to RELEASE, or by default to the last release whose rollout completed. Without\n" +
 			"SERVICE, it rolls back every service that has an earlier release.",
 		Example: "  holdfast rollback web        to the previous release\n" +
-			"  holdfast rollback web 3      to release 3 (see holdfast history web)",
+			"  holdfast rollback web 3      to release 3 (see holdfast service history web)",
 		Args:              command.Args(0, 2),
 		ValidArgsFunction: cli.Complete(1, command.ServiceNames),
 		RunE: func(cmd *cobra.Command, given []string) error {

@@ -1,3 +1,0 @@
-// Package service implements the commands that change deployed services: scale, start, stop, restart, rm, and those that control a
-// rollout.
-package service

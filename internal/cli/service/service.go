@@ -1,0 +1,20 @@
+// Package service implements `holdfast service`, which controls releases and rollouts, and the Compose commands scale, start, stop,
+// restart and rm.
+package service
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast/holdfast/internal/cli/bench"
+	"github.com/holdfast/holdfast/internal/cli/command"
+)
+
+// Command returns the command `holdfast service`, with its subcommands.
+func Command(cli *command.CLI) *cobra.Command {
+	cmd := &cobra.Command{Use: "service", Short: "Manage releases and rollouts, and measure services", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
+	cmd.AddCommand(
+		HistoryCommand(cli), RollbackCommand(cli), PromoteCommand(cli), PauseCommand(cli), ResumeCommand(cli), DisconnectCommand(cli),
+		bench.Command(cli),
+	)
+	return cmd
+}
