@@ -41,8 +41,12 @@ func (b *board) lines(st Style, now time.Time, frame, width, height int) []strin
 		out = append(out, j.line(st, now, frame))
 	}
 	if b.view != nil {
+		nameWidth := 0
+		for _, s := range b.view.Services {
+			nameWidth = max(nameWidth, len(s.Name))
+		}
 		for i := range b.view.Services {
-			out = append(out, b.service(st, now, frame, &b.view.Services[i])...)
+			out = append(out, serviceLine(st, now, frame, nameWidth, &b.view.Services[i]))
 		}
 	}
 	if height > 1 && len(out) > height-1 {
@@ -78,8 +82,8 @@ func bar(current, total int64, width int) string {
 	return "[" + strings.Repeat("█", n) + strings.Repeat("░", width-n) + "]"
 }
 
-// service draws a service, and its replicas while they are waited for.
-func (b *board) service(st Style, now time.Time, frame int, s *api.ServiceView) []string {
+// serviceLine renders a service's one line. Its name is padded to nameWidth.
+func serviceLine(st Style, now time.Time, frame, nameWidth int, s *api.ServiceView) string {
 	state, why := s.Verdict.State, s.Verdict.Reason
 	mark := st.Yellow(spin(frame))
 	switch state {
@@ -95,45 +99,50 @@ func (b *board) service(st Style, now time.Time, frame int, s *api.ServiceView) 
 	case s.Mode == holdfast.Job:
 		count = "job"
 	}
-	head := fmt.Sprintf(" %s %-14s %-9s  release %d  %s", mark, s.Name, count, s.Release, phaseText(s))
-	if state != api.VerdictFailed && s.Backoff.Until.After(now) {
-		head += "  " + st.Red("retry in "+Duration(s.Backoff.Until.Sub(now))+": "+s.Backoff.Reason)
-	} else if why != "" {
-		head += "  " + st.Red(why)
-	}
-	out := []string{head}
-	if state != api.VerdictPending {
-		return out
-	}
-	for _, r := range s.Replicas {
-		if b.shown(s, r) {
-			out = append(out, replicaLine(st, now, frame, s, r))
-		}
-	}
-	return out
-}
-
-// shown reports whether to display r. It hides replicas that exited successfully and failed
-// replicas of earlier releases.
-func (b *board) shown(s *api.ServiceView, r api.ReplicaView) bool {
-	return !r.Status.State.Ended() || r.Status.State == holdfast.Failed && r.Release == s.Release
-}
-
-func replicaLine(st Style, now time.Time, frame int, s *api.ServiceView, r api.ReplicaView) string {
-	mark, took := st.Yellow(spin(frame)), now.Sub(r.Created)
+	line := strings.TrimRight(fmt.Sprintf(" %s %-*s  %-9s  release %d  %s", mark, nameWidth, s.Name, count, s.Release, phaseText(s)), " ")
 	switch {
-	case r.Status.State == holdfast.Failed:
-		mark, took = st.Red("✘"), r.Status.Finished.Sub(r.Created)
-	case r.Desired == holdfast.Stop:
-		mark, took = st.Dim("↓"), now.Sub(r.StopSince)
-	case r.Status.Ready:
-		mark, took = st.Green("✔"), r.Status.ReadyAt.Sub(r.Created)
-	}
-	line := fmt.Sprintf("     %s %s.%d  r%d  %s  %s", mark, s.Name, r.Slot, r.Release, progressState(r), st.Dim(Duration(took)))
-	if why := ReplicaReason(r); why != "" {
-		line += "  " + why
+	case state != api.VerdictFailed && s.Backoff.Until.After(now):
+		line += "  " + st.Red("retry in "+Duration(s.Backoff.Until.Sub(now))+": "+s.Backoff.Reason)
+	case why != "":
+		line += "  " + st.Red(why)
+	case state == api.VerdictPending:
+		line += "  " + awaited(st, s)
 	}
 	return line
+}
+
+// awaited describes the replica that best explains why s is not done. It returns "" if all are ready.
+func awaited(st Style, s *api.ServiceView) string {
+	text, best := "", 0
+	for _, r := range s.Replicas {
+		rank := relevance(s, r)
+		if rank <= best {
+			continue
+		}
+		text, best = ReplicaName(s.Name, r.Slot)+" "+ReplicaState(r), rank
+		if why := ReplicaReason(r); why != "" {
+			text += ": " + why
+		}
+		if r.Status.State == holdfast.Failed {
+			text = st.Red(text)
+		}
+	}
+	return text
+}
+
+// relevance ranks r as an explanation of why s is not done. It is 0 if r explains nothing.
+func relevance(s *api.ServiceView, r api.ReplicaView) int {
+	switch {
+	case r.Status.State == holdfast.Failed && r.Release == s.Release:
+		return 2 // below a replacement that reports a reason of its own
+	case r.Status.State.Ended() || progressState(r) == "ready":
+		return 0
+	case r.WaitsForClients():
+		return 4 // the user may have to end this wait
+	case r.Desired == holdfast.Run && ReplicaReason(r) != "":
+		return 3
+	}
+	return 1
 }
 
 // progressState returns the replica's state as one word, or "ready" if it is ready.

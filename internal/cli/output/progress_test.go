@@ -59,3 +59,27 @@ func TestProgressLogOmitsQuickSteps(t *testing.T) {
 	}
 	clitest.Golden(t, "progress-log.txt", log.String())
 }
+
+func TestAServiceLineNamesTheReplicaThatIsWaitedFor(t *testing.T) {
+	replica := func(slot, release int, desired holdfast.Desired, status holdfast.Status) (r api.ReplicaView) {
+		r.Slot, r.Release, r.Desired, r.Status = slot, release, desired, status
+		return r
+	}
+	ready := replica(1, 2, holdfast.Run, holdfast.Status{State: holdfast.Running, Ready: true})
+	failedEarlier := replica(2, 1, holdfast.Run, holdfast.Status{State: holdfast.Failed, ExitCode: 9})
+	stopping := replica(3, 1, holdfast.Stop, holdfast.Status{State: holdfast.Stopping})
+	failed := replica(4, 2, holdfast.Run, holdfast.Status{State: holdfast.Failed, ExitCode: 1})
+	probed := replica(5, 2, holdfast.Run, holdfast.Status{State: holdfast.Starting, Reason: "GET / gave 503"})
+	for want, replicas := range map[string][]api.ReplicaView{
+		"":                               {ready, failedEarlier},
+		"web.3 stopping":                 {ready, failedEarlier, stopping},
+		"web.4 failed: exit code 1":      {ready, stopping, failed},
+		"web.5 starting: GET / gave 503": {ready, probed, stopping, failed},
+	} {
+		var s api.ServiceView
+		s.Name, s.Release, s.Replicas = "web", 2, replicas
+		if got := awaited(Style{}, &s); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
