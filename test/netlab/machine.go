@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -40,23 +41,28 @@ const emulated = 10
 // image, which takes minutes.
 func BootMachine(t TB, suite string) *Machine {
 	t.Helper()
-	return bootMachine(t, suite)
+	m := startMachine(t, suite, 2)
+	m.connect()
+	return m
 }
 
 // BootMachines boots a machine for each release, named n1, n2 and so on, and connects their second interfaces.
 func BootMachines(t TB, suites ...string) (all []*Machine) {
 	t.Helper()
 	group := "socket,model=virtio,localaddr=127.0.0.1,mcast=239.0.0.1:" + freePort(t) // on the host's loopback interface
+	cpus := min(max(runtime.NumCPU()/len(suites), 1), 2)                              // a guest stalls while the host has descheduled one of its CPUs
 	for i, suite := range suites {
-		m := bootMachine(t, suite, "-nic", fmt.Sprintf("%s,mac=02:00:00:00:00:%02x", group, i+1))
+		all = append(all, startMachine(t, suite, cpus, "-nic", fmt.Sprintf("%s,mac=02:00:00:00:00:%02x", group, i+1)))
+	}
+	for i, m := range all {
+		m.connect()
 		m.Name, m.IP = fmt.Sprint("n", i+1), fmt.Sprint("192.168.77.", i+1)
 		m.Output("sh", "-ec", `printf 'auto eth1\niface eth1 inet static\n address %s/24\n' $0 >>/etc/network/interfaces; ifup eth1`, m.IP)
-		all = append(all, m)
 	}
 	return all
 }
 
-func bootMachine(t TB, suite string, options ...string) *Machine {
+func startMachine(t TB, suite string, cpus int, options ...string) *Machine {
 	t.Helper()
 	run, err := os.MkdirTemp("", "hf")
 	if err != nil {
@@ -70,7 +76,7 @@ func bootMachine(t TB, suite string, options ...string) *Machine {
 	if !hasKVM() {
 		accelerator, m.Slow = "tcg,thread=multi", emulated
 	}
-	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", accelerator, "-cpu", "max,la57=off", "-smp", "2", "-m", "2560",
+	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", accelerator, "-cpu", "max,la57=off", "-smp", fmt.Sprint(cpus), "-m", "2560",
 		"-kernel", m.file("kernel"), "-initrd", m.file("initrd"), "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0",
 		"-drive", "file="+m.file("disk")+",format=raw,if=virtio,snapshot=on,cache=unsafe", "-device", "virtio-rng-pci", // what it writes is thrown away
 		"-nic", "user,model=virtio,hostfwd=tcp:127.0.0.1:"+m.port+"-:22,hostfwd=tcp:127.0.0.1:"+web+"-:80,hostfwd=tcp:127.0.0.1:"+m.ClusterPort+"-:"+m.ClusterPort,
@@ -91,7 +97,6 @@ func bootMachine(t TB, suite string, options ...string) *Machine {
 		qemu.Wait()         //nolint:errcheck // killed
 		os.RemoveAll(run)   //nolint:errcheck // best-effort cleanup
 	})
-	m.connect()
 	return m
 }
 
