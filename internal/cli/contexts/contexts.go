@@ -76,7 +76,7 @@ func addCommand(cli *command.CLI) *cobra.Command {
 }
 
 func readContextFile(cli *command.CLI, path string) ([]byte, error) {
-	var in io.Reader = cli.Stdin
+	in := cli.Stdin
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
