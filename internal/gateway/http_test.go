@@ -291,3 +291,11 @@ func TestResponseBeforeTheBodyIsSent(t *testing.T) {
 		r.eventually("nothing in flight", func() bool { n, _ := r.gw.InFlight(rep.id); return n == 0 })
 	})
 }
+
+// WebDAV methods begin with the same letters as the HTTP/2 preface.
+func TestPropfindIsNotTakenForHTTP2(t *testing.T) {
+	r := filtered(t, nil, holdfast.Route{}, nil)
+	if resp, body := r.ask("PROPFIND /"); resp.StatusCode != http.StatusOK || !strings.HasPrefix(body, "PROPFIND /") {
+		t.Errorf("got %d %q", resp.StatusCode, body)
+	}
+}

@@ -122,7 +122,7 @@ func TestProxiesWithoutAHeaderAreRefused(t *testing.T) {
 		}
 		c := dialFrom(t, "127.8.0.1", r.addr) // not a trusted proxy, so this is invalid HTTP
 		io.WriteString(c, header(proxyproto.V1)+plainRequest)
-		if got, _ := io.ReadAll(c); !strings.Contains(string(got), " 400 ") && !strings.Contains(string(got), "HTTP/2's preface") {
+		if got, _ := io.ReadAll(c); !strings.Contains(string(got), " 400 ") {
 			t.Errorf("a header of somebody else was answered %q", got)
 		}
 	})

@@ -53,7 +53,8 @@ func (c *conn) preface(data []byte) (begun, whole bool) {
 		return false, false
 	}
 	n := min(len(data), len(http2.Preface))
-	return string(data[:n]) == http2.Preface[:n], n == len(http2.Preface)
+	begun = string(data[:n]) == http2.Preface[:n]
+	return begun, begun && n == len(http2.Preface)
 }
 
 // startMux switches c to HTTP/2. data is input that was read but not consumed.
