@@ -76,53 +76,56 @@ func TestStockMachinesFailOver(t *testing.T) {
 	if *releases == "" {
 		t.Skip("it takes long: make run SUITE=machines")
 	}
-	suites := strings.Split(*releases, ",")
-	machines := netlab.BootMachines(t, slices.Repeat(suites, 3)[:3]...)
-	l := &volumeLab{segment: &netlab.Segment{}, server: "notes"}
-	for i, m := range machines {
-		stock{app: app{Node: m.Node}, t: t}.copyTo("/usr/local/bin/holdfast", netlab.Binary(t))
-		install := []string{"agent", "install", "--node", m.Name, "--advertise", m.IP, "--lease", "15s"} // emulated machines stall
-		if i > 0 {
-			install = append(install, joinFlags(t, machines[0].Node)...)
-		}
-		m.Output("holdfast", install...)
-		l.segment.Nodes = append(l.segment.Nodes, m.Node)
+	for suite := range strings.SplitSeq(*releases, ",") {
+		t.Run(suite, func(t *testing.T) {
+			t.Parallel()
+			failOverStockMachine(t, suite)
+		})
 	}
-	expectMembers(t, machines[0].Node, 3)
-	l.app = deploy(t, machines[0].Node, twoVolumeApp(t, threeCopies))
-	l.awaitSafe(true)
+}
 
-	const data = "/var/lib/holdfast/volumes/shop_data/_data"
+// failOverStockMachine joins a stock machine to two of the lab's nodes. Before each fault, the machine takes over as the primary.
+func failOverStockMachine(t *testing.T, suite string) {
+	lease := []string{"--lease", "15s"} // emulated machines stall
+	s := netlab.Cluster(t, 2)
+	s.StartAgents(lease...)
+	m := s.BootMachine(suite)
+	for _, n := range s.Nodes {
+		n.Slow = m.Slow // they wait for it
+	}
+	stock{app: app{Node: m.Node}, t: t}.copyTo("/usr/local/bin/holdfast", netlab.Binary(t))
+	m.Output("holdfast", slices.Concat([]string{"agent", "install", "--node", m.Name, "--advertise", m.Address().String()}, lease, joinFlags(t, s.Nodes[0]))...)
+	expectMembers(t, m.Node, 3)
+	l := &volumeLab{app: deploy(t, s.Nodes[0], twoVolumeApp(t, threeCopies)), segment: s, server: "notes"}
+	takeOver := func() {
+		if l.awaitSafe(true); l.home() != m.Node {
+			l.run("volume", "move", "shop_data", "--to", m.Name)
+			l.awaitSafe(true)
+		}
+	}
+
+	takeOver()
 	replica := l.waitReady("notes", 1)[0].ID
-	l.during("growth", l.home(), func() {
+	l.during("growth", m.Node, func() {
 		l.write(twoVolumeApp(t, strings.Replace(threeCopies, "1g", "3g", 1)))
 		l.run("up")
 		l.Eventually(time.Minute, "the file system has grown", func() error {
-			return l.home().Command("sh", "-c", "fallocate -l 2g $0/large && rm $0/large", data).Run()
+			return m.Command("sh", "-c", "fallocate -l 2g $0/large && rm $0/large", "/var/lib/holdfast/volumes/shop_data/_data").Run()
 		})
 	})
 	if now := l.waitReady("notes", 1)[0].ID; now != replica {
 		t.Errorf("growth has replaced replica %s", replica)
 	}
-	for _, m := range machines[:min(len(suites), 3)] {
-		moveTo := func() {
-			if l.awaitSafe(true); l.home() != m.Node {
-				l.run("volume", "move", "shop_data", "--to", m.Name)
-				l.awaitSafe(true)
-			}
+	l.during("killed storage process", m.Node, func() { m.Output("pkill", "-KILL", "-f", "^[^ ]* storage --") })
+	takeOver()
+	l.during("power cut", m.Node, m.PowerOff)
+	m.PowerOn()
+	takeOver()
+	l.during("reboot", m.Node, func() {
+		if down := m.Reboot(); strings.Contains(down, "Sending SIGKILL to PID") {
+			t.Errorf("something had to be killed:\n%s", down)
 		}
-		moveTo()
-		l.during("power cut of "+m.Name, m.Node, m.PowerOff)
-		m.PowerOn()
-		moveTo()
-		l.during("killed storage process on "+m.Name, m.Node, func() { m.Output("pkill", "-KILL", "-f", "^[^ ]* storage --") })
-		moveTo()
-		l.during("reboot of "+m.Name, m.Node, func() {
-			if down := m.Reboot(); strings.Contains(down, "Sending SIGKILL to PID") {
-				t.Errorf("something had to be killed:\n%s", down)
-			}
-		})
-	}
+	})
 }
 
 // as runs a script in a new login session of user, and checks its exit code and output.

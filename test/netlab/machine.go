@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -31,7 +32,6 @@ type Machine struct {
 	// ClusterPort is forwarded from the same port on the host's loopback address, as by a cloud provider's NAT.
 	ClusterPort string
 	Web         string // host URL that reaches its port 80 as an external client
-	IP          string // its address among the machines of BootMachines
 }
 
 // emulated is the slowdown of a machine without hardware virtualization.
@@ -41,28 +41,25 @@ const emulated = 10
 // image, which takes minutes.
 func BootMachine(t TB, suite string) *Machine {
 	t.Helper()
-	m := startMachine(t, suite, 2)
-	m.connect()
+	return bootMachine(t, suite)
+}
+
+// BootMachine boots a machine with the given Debian release as the segment's next node, and connects its second interface. A cluster
+// should have only one: several emulated machines starve each other until they lose their leases.
+func (s *Segment) BootMachine(suite string) *Machine {
+	s.T.Helper()
+	tap := "hf" + freePort(s.T)
+	m := bootMachine(s.T, suite, "-nic", "tap,model=virtio,mac=02:00:00:00:00:01,script=no,downscript=no,ifname="+tap)
+	s.hostMust("link", "set", tap, "netns", fmt.Sprint(s.hub.init.Process.Pid))
+	s.hub.must("ip", "link", "set", tap, "master", "br0", "up")
+	addr := netip.PrefixFrom(s.nextAddress(), s.Prefix.Bits())
+	s.Nodes = append(s.Nodes, m.Node)
+	m.Name, m.links = fmt.Sprint("n", len(s.Nodes)), []link{{segment: s, device: "eth1", addr: addr, port: tap}}
+	m.Output("sh", "-ec", `printf 'auto eth1\niface eth1 inet static\n address %s\n' $0 >>/etc/network/interfaces; ifup eth1`, addr.String())
 	return m
 }
 
-// BootMachines boots a machine for each release, named n1, n2 and so on, and connects their second interfaces.
-func BootMachines(t TB, suites ...string) (all []*Machine) {
-	t.Helper()
-	group := "socket,model=virtio,localaddr=127.0.0.1,mcast=239.0.0.1:" + freePort(t) // on the host's loopback interface
-	cpus := min(max(runtime.NumCPU()/len(suites), 1), 2)                              // a guest stalls while the host has descheduled one of its CPUs
-	for i, suite := range suites {
-		all = append(all, startMachine(t, suite, cpus, "-nic", fmt.Sprintf("%s,mac=02:00:00:00:00:%02x", group, i+1)))
-	}
-	for i, m := range all {
-		m.connect()
-		m.Name, m.IP = fmt.Sprint("n", i+1), fmt.Sprint("192.168.77.", i+1)
-		m.Output("sh", "-ec", `printf 'auto eth1\niface eth1 inet static\n address %s/24\n' $0 >>/etc/network/interfaces; ifup eth1`, m.IP)
-	}
-	return all
-}
-
-func startMachine(t TB, suite string, cpus int, options ...string) *Machine {
+func bootMachine(t TB, suite string, options ...string) *Machine {
 	t.Helper()
 	run, err := os.MkdirTemp("", "hf")
 	if err != nil {
@@ -76,7 +73,7 @@ func startMachine(t TB, suite string, cpus int, options ...string) *Machine {
 	if !hasKVM() {
 		accelerator, m.Slow = "tcg,thread=multi", emulated
 	}
-	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", accelerator, "-cpu", "max,la57=off", "-smp", fmt.Sprint(cpus), "-m", "2560",
+	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", accelerator, "-cpu", "max,la57=off", "-smp", "2", "-m", "2560",
 		"-kernel", m.file("kernel"), "-initrd", m.file("initrd"), "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0",
 		"-drive", "file="+m.file("disk")+",format=raw,if=virtio,snapshot=on,cache=unsafe", "-device", "virtio-rng-pci", // what it writes is thrown away
 		"-nic", "user,model=virtio,hostfwd=tcp:127.0.0.1:"+m.port+"-:22,hostfwd=tcp:127.0.0.1:"+web+"-:80,hostfwd=tcp:127.0.0.1:"+m.ClusterPort+"-:"+m.ClusterPort,
@@ -85,7 +82,14 @@ func startMachine(t TB, suite string, cpus int, options ...string) *Machine {
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var complaint bytes.Buffer
 	qemu.Stderr = &complaint
-	if err := qemu.Start(); err != nil {
+	started, exited := make(chan error), make(chan struct{})
+	go func() {
+		defer close(exited)
+		runtime.LockOSThread() // Pdeathsig follows the thread, and other threads end after they enter a node's namespace
+		started <- qemu.Start()
+		qemu.Wait() //nolint:errcheck // it is killed
+	}()
+	if err := <-started; err != nil {
 		t.Fatalf("%v: `make run SUITE=machines` installs it", err)
 	}
 	t.Cleanup(func() {
@@ -94,9 +98,10 @@ func startMachine(t TB, suite string, cpus int, options ...string) *Machine {
 			t.Logf("%s\n%s\n%s", complaint.String(), text[max(0, len(text)-4<<10):], m.Try(run, "events").Out)
 		}
 		qemu.Process.Kill() //nolint:errcheck // it may be gone already
-		qemu.Wait()         //nolint:errcheck // killed
-		os.RemoveAll(run)   //nolint:errcheck // best-effort cleanup
+		<-exited
+		os.RemoveAll(run) //nolint:errcheck // best-effort cleanup
 	})
+	m.connect()
 	return m
 }
 

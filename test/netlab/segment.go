@@ -64,14 +64,19 @@ func NewSegment(t TB, prefix netip.Prefix) *Segment {
 // Attach plugs a node in and gives it the segment's next address. A node may be on several segments.
 func (s *Segment) Attach(n *Node) {
 	n.T.Helper()
-	addr := s.Prefix.Addr()
-	for range len(s.Nodes) + 1 {
-		addr = addr.Next()
-	}
+	addr := s.nextAddress()
 	s.Nodes = append(s.Nodes, n)
 	l := link{segment: s, device: fmt.Sprintf("eth%d", len(n.links)), addr: netip.PrefixFrom(addr, s.Prefix.Bits()), port: fmt.Sprintf("port%d", len(s.Nodes))}
 	n.links = append(n.links, l)
 	n.plug(l)
+}
+
+func (s *Segment) nextAddress() netip.Addr {
+	addr := s.Prefix.Addr()
+	for range len(s.Nodes) + 1 {
+		addr = addr.Next()
+	}
+	return addr
 }
 
 // AttachHost attaches the host to the segment, with the given device name and address, until the
