@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"net"
@@ -99,7 +100,12 @@ func failOverStockMachine(t *testing.T, suite string) {
 	l := &volumeLab{app: deploy(t, s.Nodes[0], twoVolumeApp(t, threeCopies)), segment: s, server: "notes"}
 	takeOver := func() {
 		if l.awaitSafe(true); l.home() != m.Node {
-			l.run("volume", "move", "shop_data", "--to", m.Name)
+			l.Eventually(time.Minute, "the machine is fit to take over", func() error { // after a boot, its gateway is slow to start
+				if r := l.Try(l.dir, "volume", "move", "shop_data", "--to", m.Name); r.Code != 0 {
+					return errors.New(r.Err)
+				}
+				return nil
+			})
 			l.awaitSafe(true)
 		}
 	}
