@@ -22,9 +22,9 @@ func (cfg Config) notifyReady() {
 }
 
 // machineIsStopping reports whether systemd is shutting the machine down. The agent must then leave
-// nothing for systemd to kill.
+// nothing for systemd to kill. systemd can be slow to answer just then, so this waits for most of the stop timeout.
 func machineIsStopping(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 25*time.Second)
 	defer cancel()
 	state, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // the exit code adds nothing
 	return strings.TrimSpace(string(state)) == "stopping"
