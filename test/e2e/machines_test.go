@@ -127,11 +127,17 @@ func failOverStockMachine(t *testing.T, suite string) {
 	l.during("power cut", m.Node, m.PowerOff)
 	m.PowerOn()
 	takeOver()
-	l.during("reboot", m.Node, func() {
-		if down := m.Reboot(); strings.Contains(down, "Sending SIGKILL to PID") {
-			t.Errorf("something had to be killed:\n%s", down)
-		}
-	})
+	l.during("reboot", m.Node, func() { rebootCleanly(t, m) })
+}
+
+// rebootCleanly reboots a machine, and checks that the agent has left systemd nothing to wait for.
+func rebootCleanly(t *testing.T, m *netlab.Machine) {
+	t.Helper()
+	down := m.Reboot()
+	journal := m.Output("journalctl", "--boot=-1", "--unit=holdfast", "--lines=60", "--output=short-monotonic")
+	if strings.Contains(down, "Sending SIGKILL to PID") || strings.Contains(down, "Waiting for process") {
+		t.Errorf("processes were left:\n%s\n%s", down, journal)
+	}
 }
 
 // as runs a script in a new login session of user, and checks its exit code and output.
@@ -344,11 +350,7 @@ func (s stock) firewalls() {
 // reboot reboots the machine while the arcade's database is committing.
 func (s stock) reboot() {
 	l := newLedger(deployArcade(s.t, s.Node))
-	l.during("a reboot", func() {
-		if down := s.machine.Reboot(); strings.Contains(down, "Sending SIGKILL to PID") {
-			s.t.Errorf("something had to be killed:\n%s", down)
-		}
-	})
+	l.during("a reboot", func() { rebootCleanly(s.t, s.machine) })
 	s.as("root", "systemctl --failed --no-legend", 0, "")
 }
 
