@@ -2,11 +2,13 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -44,14 +46,18 @@ func (a *Agent) ShutDown(ctx context.Context) {
 func (a *Agent) markLeaving(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // the members may be down already
 	defer cancel()
-	err := a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+	mark := func(snap *store.Snapshot, tx *store.Tx) error {
 		if node, ok := snap.Nodes.Get(a.node.ID); ok {
 			leaving := *node
 			leaving.Leaving = true
 			tx.Put(&leaving)
 		}
 		return nil
-	})
+	}
+	err := a.store.Update(ctx, mark)
+	for errors.Is(err, holdfast.ErrUnavailable) && pause.For(ctx, 100*time.Millisecond) == nil { // as during a leader election
+		err = a.store.Update(ctx, mark)
+	}
 	if err != nil {
 		a.log.Warn("report machine shutdown", "err", err)
 	}

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -46,6 +48,36 @@ func TestShutDown(t *testing.T) {
 		if _, ok := l.store.Snapshot().Statuses.Get("web-2"); ok {
 			t.Error("a replica was started")
 		}
+		if n, _ := l.store.Snapshot().Nodes.Get("n1"); !n.Leaving {
+			t.Error("the node does not say that it leaves")
+		}
+	})
+}
+
+// leaderlessStore refuses writes while it has no leader.
+type leaderlessStore struct {
+	State
+	leaderless atomic.Bool
+}
+
+func (s *leaderlessStore) Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error {
+	if s.leaderless.Load() {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the leader of the cluster was lost")
+	}
+	return s.State.Update(ctx, change)
+}
+
+func TestShutDownIsReportedAfterALeaderElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLab(t, nil)
+		a, state := l.newAgent(), &leaderlessStore{State: l.store}
+		a.store = state
+		l.run(a)
+		defer l.stop()
+		l.settle()
+		state.leaderless.Store(true)
+		time.AfterFunc(time.Second, func() { state.leaderless.Store(false) })
+		a.ShutDown(t.Context())
 		if n, _ := l.store.Snapshot().Nodes.Get("n1"); !n.Leaving {
 			t.Error("the node does not say that it leaves")
 		}
