@@ -212,7 +212,7 @@ func nameIsFree(snap *store.Snapshot, node holdfast.Node) error {
 // wall clock jumps, because other nodes read it from the record.
 func (a *Agent) heartbeat(ctx context.Context) error {
 	var ranges []netip.Prefix
-	for last := a.wall().Round(0); pause.For(ctx, time.Second) == nil; {
+	for last := a.wall().Round(0); pause.For(ctx, pause.Aligned(time.Second)) == nil; {
 		found, err := a.network.Ranges()
 		node, known := a.store.Snapshot().Nodes.Get(a.node.ID)
 		if a.wall().Sub(last).Abs() < heartbeatEvery && (!known || node.VM == a.vm()) && (err != nil || slices.Equal(found, ranges)) {

@@ -69,7 +69,7 @@ func (d *process) openAddressWatch(ctx context.Context) error {
 		return nil
 	}
 	go func() {
-		for pause.For(ctx, addressEvery) == nil {
+		for pause.For(ctx, pause.Aligned(addressEvery)) == nil {
 			link := network.LinkOf(addr)
 			early := addr.IsLoopback() && len(d.cluster.OtherMembers()) > 0 // the agent started before the network
 			if link == was && !early {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -302,7 +303,7 @@ func (m *Manager) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-unchanged:
 		case <-r.Context().Done():
-		case <-time.After(pollTimeout):
+		case <-time.After(pause.Aligned(pollTimeout)):
 		}
 	}
 	m.mu.Lock()

@@ -2,10 +2,12 @@ package gateway
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -22,9 +24,10 @@ func (g *Gateway) WatchLoad(ctx context.Context, yield func([]holdfast.Load) boo
 	held, stop := g.held.listen()
 	defer stop()
 	meter := upstream.NewMeter(g.set)
-	sample, report := time.NewTicker(loadSample), time.NewTicker(loadEvery)
-	defer sample.Stop()
-	defer report.Stop()
+	ticker := time.NewTicker(loadSample)
+	defer ticker.Stop()
+	var sample <-chan time.Time // nil while the services have no traffic
+	report := time.After(pause.Aligned(loadEvery))
 	last := g.cfg.Now()
 	for {
 		select {
@@ -32,7 +35,7 @@ func (g *Gateway) WatchLoad(ctx context.Context, yield func([]holdfast.Load) boo
 			return
 		case <-g.leaving.Done():
 			return
-		case <-sample.C:
+		case <-sample:
 			meter.Sample(autoscaled(g.cfg.State.Snapshot()))
 			continue
 		case <-held:
@@ -40,11 +43,16 @@ func (g *Gateway) WatchLoad(ctx context.Context, yield func([]holdfast.Load) boo
 				time.AfterFunc(wait, g.held.notify)
 				continue
 			}
-		case <-report.C:
+		case <-report:
+			report = time.After(pause.Aligned(loadEvery))
 		}
 		last = g.cfg.Now()
 		meter.Sample(autoscaled(g.cfg.State.Snapshot()))
-		if !yield(g.sessions.count(meter.Report())) {
+		loads := meter.Report()
+		if sample = nil; slices.ContainsFunc(loads, func(l holdfast.Load) bool { return l.InFlight > 0 || l.Requests > 0 }) {
+			sample = ticker.C
+		}
+		if !yield(g.sessions.count(loads)) {
 			return
 		}
 	}

@@ -15,7 +15,7 @@ const occupancyEvery = time.Second
 
 // reportOccupancy keeps this node's holdfast.Occupancy up to date until ctx is done.
 func (g *Gateway) reportOccupancy(ctx context.Context) {
-	for pause.For(ctx, occupancyEvery) == nil {
+	for pause.For(ctx, pause.Aligned(occupancyEvery)) == nil {
 		now := &holdfast.Occupancy{Node: g.cfg.NodeID}
 		if g.Table().KeepsClients {
 			now.Clients = g.countClients(ctx)

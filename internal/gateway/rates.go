@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/gateway/filter"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 const (
@@ -32,16 +33,18 @@ func ParseRateUsage(text []byte) (RateUsage, error) {
 // Empty reports are skipped. It returns when ctx is done, another gateway takes over, or yield
 // returns false. Only one call may run at a time.
 func (g *Gateway) WatchRateUsage(ctx context.Context, yield func(RateUsage) bool) {
-	tick := time.NewTicker(rateUsageInterval)
-	defer tick.Stop()
 	g.rateUsage() // discard stale usage
 	for {
+		period := rateUsageInterval
+		if len(g.filters.limits()) == 0 {
+			period = time.Second // only to notice a new limit
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-g.leaving.Done():
 			return
-		case <-tick.C:
+		case <-time.After(pause.Aligned(period)):
 		}
 		if t := g.rateUsage(); len(t) > 0 && !yield(t) {
 			return

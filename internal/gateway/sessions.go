@@ -115,18 +115,15 @@ const countEvery = time.Second
 
 // countAll counts a service's sessions periodically until ctx is done.
 func (s *sessions) countAll(ctx context.Context, k *serviceSessions, key string) {
-	for tick := time.NewTicker(countEvery); ; {
+	for {
 		live, err := s.countOnce(ctx, k, key)
 		if err == nil {
 			k.live.Store(&live)
 		} else if ctx.Err() == nil {
 			s.log.Debug("count sessions", "service", key, "err", err)
 		}
-		select {
-		case <-ctx.Done():
-			tick.Stop()
+		if pause.For(ctx, pause.Aligned(countEvery)) != nil {
 			return
-		case <-tick.C:
 		}
 	}
 }

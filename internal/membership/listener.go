@@ -176,7 +176,7 @@ func (ms *Membership) servePeerStatus(w http.ResponseWriter, r *http.Request) {
 // DisconnectUsersWhenStale closes remote users' connections whenever the node loses quorum, until
 // ctx is done. Without quorum the node would not learn that a user was removed.
 func (ms *Membership) DisconnectUsersWhenStale(ctx context.Context, quorum *recovery.Monitor) {
-	for was := false; ms.listener != nil && pause.For(ctx, time.Second) == nil; {
+	for was := false; ms.listener != nil && pause.For(ctx, pause.Aligned(time.Second)) == nil; {
 		_, stale := quorum.Stale()
 		if stale && !was {
 			ms.listener.Disconnect(func(id cluster.Identity) error {

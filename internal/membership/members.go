@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -246,7 +247,7 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 	var told string
 	var last cluster.MemberChange
 	for {
-		pause := reconcileEvery
+		wait := reconcileEvery
 		if leads, _ := engine.Leads(); leads {
 			change := cluster.NextMemberChange(ms.candidates(engine, state.Snapshot()), max(ms.cfg.Members, desiredMembers(state.Snapshot())), time.Now())
 			var err error
@@ -255,19 +256,15 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 			}
 			last = change
 			if err == nil && change.Do == cluster.PromoteLearner {
-				pause = 0
+				wait = 0
 			}
 			if text := fmt.Sprint(change, err); err != nil && text != told {
 				told = text
 				ms.cfg.Log.Warn("change membership", "change", change.String(), "err", err)
 			}
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return context.Cause(ctx)
+		if err := pause.For(ctx, wait); err != nil {
+			return err
 		}
 	}
 }

@@ -98,7 +98,7 @@ const removalCheckEvery = 5 * time.Second
 // WatchRemoval asks the members whether this node was removed, whenever isCut reports that it is
 // disconnected. It returns a removal, or ctx's cause.
 func (ms *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error {
-	for pause.For(ctx, removalCheckEvery) == nil {
+	for pause.For(ctx, pause.Aligned(removalCheckEvery)) == nil {
 		if err := ms.checkRecovered(ctx, (*holdfast.NodeStatus).Dead); err != nil {
 			return err
 		}

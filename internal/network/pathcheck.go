@@ -124,7 +124,7 @@ func (c *PathCheck) Run(ctx context.Context) error {
 			c.Changed(v)
 		}
 		if state.settled() {
-			pause.For(ctx, (idleRounds-1)*roundTime) //nolint:errcheck // the next round returns it
+			pause.For(ctx, pause.Aligned(idleRounds*roundTime)) //nolint:errcheck // the next round returns it
 		}
 	}
 }

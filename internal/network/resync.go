@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 const (
@@ -32,21 +34,19 @@ type damage struct {
 // resync repairs outside changes to the node's network until the Network is closed. A link that goes down loses its routes, network
 // managers and hardening scripts reset addresses and sysctls, and firewalls flush all rules when they reload.
 func (n *Network) resync() {
-	ticker := time.NewTicker(checkEvery)
-	defer ticker.Stop()
-	failed, pause := true, settle // the first pass finds what changed while no agent ran
+	failed, wait := true, settle // the first pass finds what changed while no agent ran
 	for {
 		select {
 		case <-n.closed:
 			return
-		case <-ticker.C:
+		case <-time.After(pause.Aligned(checkEvery)):
 		case <-n.watcher.changed:
-			time.Sleep(pause)
+			time.Sleep(wait)
 		}
 		began, d := time.Now(), n.watcher.take()
 		d.all = d.all || failed
 		err := n.restore(d)
-		failed, pause = err != nil, min(max(10*time.Since(began), settle), checkEvery)
+		failed, wait = err != nil, min(max(10*time.Since(began), settle), checkEvery)
 		switch last := n.failure.Load(); {
 		case err == nil || errors.Is(err, errNoTable):
 			n.failure.Store(nil)

@@ -42,7 +42,7 @@ func KeepOutline(ctx context.Context, dir string, state *store.Store, node strin
 		if err := saveOutline(dir, snap, node); err != nil {
 			log.Warn("save the list of this node's replicas", "err", err)
 		}
-		if err := pause.For(ctx, outlineEvery); err != nil {
+		if err := pause.For(ctx, pause.Aligned(outlineEvery)); err != nil {
 			return err
 		}
 	}

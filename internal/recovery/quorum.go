@@ -39,7 +39,7 @@ type Monitor struct {
 // Run calls read, a linearizable read, about once a second until ctx ends. The state must be current when Run is called.
 func (m *Monitor) Run(ctx context.Context, read func(context.Context) error) error {
 	m.record(nil)
-	for wait := probeEvery; pause.For(ctx, wait) == nil; {
+	for wait := probeEvery; pause.For(ctx, pause.Aligned(wait)) == nil; {
 		reading, cancel := context.WithTimeout(ctx, staleAfter)
 		stop := context.AfterFunc(reading, func() { m.record(ErrNoQuorum) }) // read may ignore its deadline while the node's disk hangs
 		err := cmp.Or(read(reading), reading.Err())

@@ -29,6 +29,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/sys/epoll"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // Config of a Server.
@@ -274,21 +275,17 @@ func (s *Server) Accept(ctx context.Context, fds []int32) {
 	}
 }
 
-// The sweep for expired keys runs every sweepEvery and may use 1/sweepShare of that time.
+// The sweep for expired keys runs every sweepEvery and may use 1/sweepShare of that time. While no
+// key is about to expire, it runs every idleSweepEvery.
 const (
-	sweepEvery = 100 * time.Millisecond
-	sweepShare = 4
+	sweepEvery     = 100 * time.Millisecond
+	idleSweepEvery = 500 * time.Millisecond
+	sweepShare     = 4
 )
 
 func (s *Server) sweep(ctx context.Context) {
-	ticker := time.NewTicker(sweepEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for period := sweepEvery; pause.For(ctx, pause.Aligned(period)) == nil; {
+		period = idleSweepEvery
 		s.mu.RLock()
 		all := make([]*service, 0, len(s.services))
 		for _, v := range s.services {
@@ -297,7 +294,11 @@ func (s *Server) sweep(ctx context.Context) {
 		s.mu.RUnlock()
 		for _, v := range all {
 			v.repairPresence()
-			v.sweep(v.time(time.Now()), time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
+			now := v.time(time.Now())
+			v.sweep(now, time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
+			if v.expiresBy(now + idleSweepEvery.Milliseconds()) {
+				period = sweepEvery
+			}
 		}
 	}
 }

@@ -118,6 +118,17 @@ func (v *service) sweep(now int64, limit time.Time) {
 	}
 }
 
+// expiresBy reports whether a key may have expired by the given time.
+func (v *service) expiresBy(at int64) (found bool) {
+	v.space.Lock()
+	defer v.space.Unlock()
+	v.space.Due(at, 0, func(int, int) bool {
+		found = true
+		return false
+	})
+	return found
+}
+
 func sweepArgs(db, shard int) [][]byte {
 	return [][]byte{[]byte("HOLDFAST.SWEEP"), strconv.AppendInt(nil, int64(db), 10), strconv.AppendInt(nil, int64(shard), 10)}
 }

@@ -123,14 +123,13 @@ func (p *Sender) Run(ctx context.Context) error {
 	defer running.Wait()
 	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	tick := time.NewTicker(liveness.HeartbeatInterval(liveness.DefaultLease))
-	defer tick.Stop()
 	snap := p.Store.Snapshot()
 	for {
+		tick := time.After(pause.Aligned(liveness.HeartbeatInterval(liveness.DefaultLease)))
 		p.follow(sending, snap, &running)
 		p.adjustLength(sending, snap)
 		p.send(sending)
-		snap = p.next(ctx, snap, tick.C)
+		snap = p.next(ctx, snap, tick)
 		if snap == nil {
 			p.extendForRestart(sending, context.Cause(ctx))
 			return nil

@@ -31,10 +31,8 @@ func NewWatchdog(what string, ensure func(context.Context) (pid int, err error),
 
 // Run watches the process until ctx is done, and returns ctx's cause.
 func (k *Watchdog) Run(ctx context.Context) error {
-	ticker := time.NewTicker(k.every)
-	defer ticker.Stop()
 	go func() { // time is counted in steps, so that a pause of the agent does not count against the process
-		for pause.For(ctx, checkEvery) == nil {
+		for pause.For(ctx, pause.Aligned(checkEvery)) == nil {
 			k.down.Add(int64(checkEvery))
 		}
 	}()
@@ -60,7 +58,7 @@ func (k *Watchdog) Run(ctx context.Context) error {
 			return context.Cause(ctx)
 		case <-kept.exited(ctx, pid):
 			pause.For(ctx, startEvery-time.Since(kept.since)) //nolint:errcheck // the loop checks ctx
-		case <-ticker.C:
+		case <-time.After(pause.Aligned(k.every)):
 		}
 	}
 }

@@ -100,7 +100,7 @@ func (c *Clock) Follow(ctx context.Context, state *store.Store, self string, set
 		} else {
 			set.Delete("clock")
 		}
-		if pause.For(ctx, 250*time.Millisecond) != nil {
+		if pause.For(ctx, pause.Aligned(250*time.Millisecond)) != nil {
 			return context.Cause(ctx)
 		}
 	}

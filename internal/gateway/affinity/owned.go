@@ -114,7 +114,7 @@ func (o *Owners) Run(ctx context.Context) {
 
 // renew keeps sessions with long-running requests alive in the store until ctx is done.
 func (o *Owners) renew(ctx context.Context) {
-	for pause.For(ctx, min(o.renewal(), ownership.InitialTTL/4)) == nil {
+	for pause.For(ctx, pause.Aligned(min(o.renewal(), ownership.InitialTTL/4))) == nil {
 		var all errgroup.Group
 		all.SetLimit(renewAtOnce)
 		for _, h := range o.dueForRenewal() {

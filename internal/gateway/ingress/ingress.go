@@ -63,7 +63,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			default:
 			}
 		}
-		err := pause.For(ctx, checkEvery)
+		err := pause.For(ctx, pause.Aligned(checkEvery))
 		for err == nil && unused(snap.Ingress()) {
 			snap, err = m.State.Wait(ctx, snap.Revision)
 		}

@@ -112,7 +112,7 @@ func plain(d holdfast.Degradation) holdfast.Degradation {
 // reportDegradation keeps the node's status equal to the results of checks and paths, until ctx is done.
 func (p *Peer) reportDegradation(ctx context.Context, checks []check, paths Paths) {
 	var last holdfast.Degradation
-	for pause.For(ctx, reportEvery) == nil {
+	for pause.For(ctx, pause.Aligned(reportEvery)) == nil {
 		now, known := diagnose(checks)
 		if !known {
 			continue

@@ -58,7 +58,7 @@ func (d *Disk) watch(ctx context.Context, probe func() error, progress func() st
 			return
 		}
 		d.problem.Store(new(d.describe(err)))
-		if pause.For(ctx, probeEvery) != nil {
+		if pause.For(ctx, pause.Aligned(probeEvery)) != nil {
 			return
 		}
 	}

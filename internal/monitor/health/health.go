@@ -53,7 +53,7 @@ func (r *Reporter) LastBackup() int64 { return r.lastBackup.Load() }
 
 // Run writes the record of node whenever it differs from the measurements, until ctx is done.
 func (r *Reporter) Run(ctx context.Context, state *store.Store, node string, p Probes, log *slog.Logger) error {
-	for pause.For(ctx, every) == nil {
+	for pause.For(ctx, pause.Aligned(every)) == nil {
 		writing, cancel := context.WithTimeout(ctx, every)
 		err := state.Update(writing, func(snap *store.Snapshot, tx *store.Tx) error {
 			was, ok := snap.Health.Get(node)

@@ -48,7 +48,7 @@ func (n Notifier) Run(ctx context.Context, s Source) error {
 		busy    sync.Map // by webhook name
 	)
 	defer senders.Wait()
-	for pause.For(ctx, every) == nil {
+	for pause.For(ctx, pause.Aligned(every)) == nil {
 		webhooks := s.webhooks()
 		if len(webhooks) == 0 {
 			tracker = alert.Tracker{}

@@ -31,6 +31,7 @@ import (
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/raftgroup"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -158,7 +159,7 @@ func (h *Host) Run(ctx context.Context) error {
 		}
 		h.server.Adopt(h.cfg.Inherited.Clients)
 		h.cfg.Inherited.Clients = nil
-		waiting, cancel := context.WithTimeout(ctx, reconcileEvery)
+		waiting, cancel := context.WithTimeout(ctx, pause.Aligned(reconcileEvery))
 		h.cfg.State.Wait(waiting, snap.Revision) //nolint:errcheck // a timeout also triggers a reconcile
 		cancel()
 		if ctx.Err() != nil {

@@ -386,8 +386,6 @@ func (l *link) deliver(route string, messages []*raftpb.Message) {
 
 // sendHeartbeats writes heartbeats until ctx is done or conn breaks.
 func sendHeartbeats(ctx context.Context, conn net.Conn) {
-	ticker := time.NewTicker(heartbeatEvery)
-	defer ticker.Stop()
 	for {
 		conn.SetWriteDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the write reports it
 		if _, err := conn.Write([]byte{heartbeatByte}); err != nil {
@@ -397,7 +395,7 @@ func sendHeartbeats(ctx context.Context, conn net.Conn) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-time.After(pause.Aligned(heartbeatEvery)):
 		}
 	}
 }

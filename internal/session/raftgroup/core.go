@@ -18,6 +18,7 @@ import (
 const (
 	electionTicks = 10
 	repeatTicks   = 5  // before a pending batch or read is retried; doubles with each retry of a batch
+	idleTicks     = 5  // that pass for each one that an idle replica counts
 	timeoutTicks  = 50 // before the client gets an error
 )
 
@@ -590,4 +591,10 @@ func (c *core) members() []Member {
 		}
 	}
 	return all
+}
+
+// idle reports whether this replica leads a group of one, and has no request that could time out.
+func (c *core) idle() bool {
+	peers := len(c.conf.GetVoters()) + len(c.conf.GetVotersOutgoing()) + len(c.conf.GetLearners())
+	return c.leads() && peers == 1 && len(c.pending)+len(c.queued)+len(c.asking) == 0 && c.clock.jumping == 0
 }

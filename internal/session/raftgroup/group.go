@@ -28,6 +28,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/wal"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // Transport sends messages to another node's replica of the same group. It may lose, repeat and reorder them; it must not
@@ -227,19 +228,29 @@ func (g *Group) readMail() {
 func (g *Group) run(ctx context.Context) {
 	ticker := time.NewTicker(g.cfg.Tick)
 	defer ticker.Stop()
+	idle := time.NewTimer(0) // replaces ticker while the replica has nobody to talk to
 	defer g.batcher.timer.Stop()
 	g.turn.Lock()
 	defer g.turn.Unlock()
 	err := g.advance(ctx)
 	for err == nil {
+		ticks := ticker.C
+		if g.core.idle() {
+			ticks = nil
+		}
 		g.drained = true
 		g.turn.Unlock()
 		event := g.readMail
 		select {
 		case <-ctx.Done():
 			err = ErrClosed
-		case <-ticker.C:
+		case <-ticks:
 			event = g.core.tick
+		case <-idle.C:
+			idle.Reset(pause.Aligned(idleTicks * g.cfg.Tick))
+			if ticks == nil {
+				event = g.core.tick
+			}
 		case <-g.wake:
 		case <-g.batcher.timer.C:
 		}

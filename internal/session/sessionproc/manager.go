@@ -189,7 +189,7 @@ func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (al
 
 // WarnOfRelays keeps a warning in set while this node's store cannot reach another's port, until ctx is done.
 func (m Manager) WarnOfRelays(ctx context.Context, set *warnings.Set) {
-	for pause.For(ctx, relayedAfter/2) == nil {
+	for pause.For(ctx, pause.Aligned(relayedAfter/2)) == nil {
 		nodes, _ := query[string](ctx, m, relayedPath) // a store that is down is the watchdog's concern
 		snap, ports := m.State.Snapshot(), []string{}
 		for _, id := range nodes {

@@ -75,7 +75,7 @@ func valueBytes(ops []store.Op) (n int64) {
 // maintain keeps the cluster writable until the member stops.
 func (e *Engine) maintain(log *slog.Logger) {
 	for wait := maintainEvery; pause.For(e.closing, wait) == nil && e.usable() == nil; {
-		wait = maintainEvery
+		wait = pause.Aligned(maintainEvery)
 		if full := e.disk.check(); full != nil && e.stepDown() {
 			log.Warn("transferred leadership to another member", "reason", full)
 			wait = maintainBackoff

@@ -19,3 +19,10 @@ func For(ctx context.Context, d time.Duration) error {
 		return context.Cause(ctx)
 	}
 }
+
+// Aligned returns the time until the wall clock's next multiple of period, which is at most period.
+// Periodic work waits for that instead of period. All such work of a node then runs in a few
+// wakeups, each of which costs an idle process more than the work itself.
+func Aligned(period time.Duration) time.Duration {
+	return period - time.Duration(time.Now().UnixNano())%period
+}

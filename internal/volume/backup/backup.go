@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan"
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/volume"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -98,11 +99,9 @@ func (k *Manager) Run(ctx context.Context) error {
 }
 
 func (k *Manager) loop(ctx context.Context, look func(context.Context, *store.Snapshot)) error {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-time.After(pause.Aligned(pollInterval)):
 			look(ctx, k.State.Snapshot())
 		case <-ctx.Done():
 			return context.Cause(ctx)
