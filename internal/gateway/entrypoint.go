@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 
+	"github.com/holdfast/holdfast/internal/gateway/eventloop"
 	"github.com/holdfast/holdfast/internal/gateway/nethttp"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 )
@@ -27,10 +28,10 @@ type entrypoint struct {
 	scheme   Scheme
 	addr     string // as configured
 	at       *net.TCPAddr
-	neededBy []string           // services whose routes need it
-	bound    listener           // nil if closed; always nil for HTTP/3
-	end      context.CancelFunc // stops serving; nil if not being served
-	err      error              // why it is not open although it is needed
+	neededBy []string            // services whose routes need it
+	bound    *eventloop.Listener // nil if closed; always nil for HTTP/3
+	end      context.CancelFunc  // stops serving; nil if not being served
+	err      error               // why it is not open although it is needed
 }
 
 func newEntrypoint(scheme Scheme, addr string) (*entrypoint, error) {
@@ -117,7 +118,7 @@ func (p *ports) follow(f *entrypoint, t *route.Table) {
 	if f.bound != nil || f.scheme == HTTP3 {
 		return
 	}
-	l, err := p.listenHTTP("tcp", f.addr, nethttp.Site{})
+	l, err := p.g.loops.Listen("tcp", f.addr, nethttp.Site{})
 	if err != nil {
 		f.err = explainListen(f, f.addr, err)
 		return
@@ -157,11 +158,15 @@ func (p *ports) serveEntrypoints() []PortStatus {
 		}
 		ctx, end := context.WithCancel(p.ctx)
 		f.end = end
-		run := func(ctx context.Context) error { return p.g.serveHTTP3(ctx, f.at) }
 		if l := f.bound; l != nil {
-			run = func(ctx context.Context) error { return l.Serve(ctx, p.g.cfg.Grace) }
+			p.done.Go(func() { l.Serve(ctx, p.g.cfg.Grace) })
+			continue
 		}
-		p.serve(ctx, f.String(), run)
+		p.done.Go(func() {
+			if err := p.g.serveHTTP3(ctx, f.at); err != nil {
+				p.g.cfg.Log.Error("gateway listener stopped", "listen", f.String(), "err", err)
+			}
+		})
 	}
 	return missing
 }

@@ -58,7 +58,7 @@ type Config struct {
 	// the gateway's.
 	Others func(send func(name string, files []int))
 	// Engine selects the HTTP data path: "loops" (package eventloop, the default) or "std"
-	// (net/http).
+	// (net/http, to which the loops then delegate every HTTP connection).
 	Engine string
 	Loops  int // number of event loops; default one per CPU
 	Limits upstream.Limits
@@ -180,7 +180,7 @@ func (g *Gateway) serveHTTP() error {
 		log = access.New(g.cfg.AccessLog, g.cfg.AccessSample)
 	}
 	stdConfig := nethttp.Config{
-		Set: g.set, Proxies: g.cfg.Proxies, Limits: g.cfg.Limits, Access: log, Tracer: g.cfg.Tracer,
+		Set: g.set, Limits: g.cfg.Limits, Access: log, Tracer: g.cfg.Tracer,
 		Affinity: g.sessions.of, Log: g.cfg.Log,
 	}
 	if len(g.cfg.TLS.Listen) > 0 {
@@ -191,7 +191,7 @@ func (g *Gateway) serveHTTP() error {
 	var err error
 	g.loops, err = eventloop.New(eventloop.Config{
 		Set: g.set, Limits: g.cfg.Limits, Flows: g.cfg.UDP, Loops: g.cfg.Loops, Std: g.std, Access: log, Tracer: g.cfg.Tracer, Log: g.cfg.Log,
-		Inherited: g.cfg.Inherited, Proxies: g.cfg.Proxies, Affinity: g.sessions.of,
+		Inherited: g.cfg.Inherited, Proxies: g.cfg.Proxies, Affinity: g.sessions.of, DelegateAll: g.cfg.Engine == "std",
 	})
 	if err != nil {
 		return fmt.Errorf("start event loops: %w", err)

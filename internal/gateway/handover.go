@@ -112,20 +112,17 @@ func (g *Gateway) counts() handover.Message {
 	return m
 }
 
-// each calls f with the sockets of every event loop listener.
+// each calls f with the sockets of every listener.
 func (p *ports) each(f func(name string, files []int)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	offer := func(l listener) {
-		if l, ok := l.(*eventloop.Listener); ok {
-			l.Each(f)
+	for _, front := range p.entrypoints {
+		if front.bound != nil {
+			front.bound.Each(f)
 		}
 	}
-	for _, front := range p.entrypoints {
-		offer(front.bound)
-	}
 	for _, s := range p.open {
-		offer(s.listener)
+		s.Each(f)
 	}
 }
 

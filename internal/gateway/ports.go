@@ -2,16 +2,15 @@ package gateway
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
 	"syscall"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/gateway/eventloop"
 	"github.com/holdfast/holdfast/internal/gateway/nethttp"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
@@ -48,18 +47,9 @@ type portKey struct {
 	http   bool
 }
 
-// listener is a bound address on either data path.
-type listener interface {
-	Addr() net.Addr
-	Close() error
-	Secure(*tls.Config) // must be called before Serve
-	Serve(ctx context.Context, grace time.Duration) error
-	Unbound() <-chan struct{} // closed when Serve has released the address after its context is done
-}
-
 // socket is a listener that is being served.
 type socket struct {
-	listener
+	*eventloop.Listener
 	end context.CancelFunc
 }
 
@@ -67,13 +57,6 @@ type socket struct {
 func (s *socket) close() {
 	s.end()
 	<-s.Unbound()
-}
-
-func (p *ports) listenHTTP(network, addr string, site nethttp.Site) (listener, error) {
-	if p.g.cfg.Engine != "std" {
-		return p.g.loops.Listen(network, addr, site)
-	}
-	return p.g.std.Listen(network, addr, site)
 }
 
 func newPorts(g *Gateway) *ports { return &ports{g: g, open: map[portKey]*socket{}} }
@@ -95,14 +78,6 @@ func (p *ports) wait() {
 	}
 	p.mu.Unlock()
 	p.done.Wait()
-}
-
-func (p *ports) serve(ctx context.Context, what string, run func(context.Context) error) {
-	p.done.Go(func() {
-		if err := run(ctx); err != nil {
-			p.g.cfg.Log.Error("gateway listener stopped", "listen", what, "err", err)
-		}
-	})
 }
 
 // prepare closes the listeners that t no longer needs and binds the entrypoints that it does need.
@@ -218,13 +193,13 @@ func (p *ports) openPort(key portKey) error {
 	}
 	ctx, end := context.WithCancel(p.ctx)
 	p.open[key] = &socket{l, end}
-	p.serve(ctx, network+" "+key.at.String(), func(ctx context.Context) error { return l.Serve(ctx, p.g.cfg.Grace) })
+	p.done.Go(func() { l.Serve(ctx, p.g.cfg.Grace) })
 	return nil
 }
 
-func (p *ports) listenPort(network, addr string, key portKey) (listener, error) {
+func (p *ports) listenPort(network, addr string, key portKey) (*eventloop.Listener, error) {
 	if key.http {
-		return p.listenHTTP(network, addr, nethttp.Site{Port: &key.listen})
+		return p.g.loops.Listen(network, addr, nethttp.Site{Port: &key.listen})
 	}
 	l, err := p.g.loops.Listen(network, addr, nethttp.Site{})
 	if err == nil {

@@ -8,42 +8,6 @@ import (
 	"sync"
 )
 
-// delegateListener is a net.Listener for the connections that the loops delegate to package
-// nethttp.
-type delegateListener struct {
-	addr  net.Addr
-	conns chan net.Conn
-	ended chan struct{}
-	once  sync.Once
-}
-
-func newDelegateListener(addr net.Addr) *delegateListener {
-	return &delegateListener{addr: addr, conns: make(chan net.Conn, 1024), ended: make(chan struct{})}
-}
-
-func (h *delegateListener) Accept() (net.Conn, error) {
-	select {
-	case c := <-h.conns:
-		return c, nil
-	case <-h.ended:
-		return nil, net.ErrClosed
-	}
-}
-
-func (h *delegateListener) Close() error {
-	h.once.Do(func() { close(h.ended) })
-	for {
-		select {
-		case c := <-h.conns:
-			c.Close()
-		default:
-			return nil
-		}
-	}
-}
-
-func (h *delegateListener) Addr() net.Addr { return h.addr }
-
 // delegate passes c to package nethttp and removes it from the loop. data is input that was already
 // read.
 func (l *loop) delegate(c *conn, data []byte) {
@@ -54,7 +18,7 @@ func (l *loop) delegate(c *conn, data []byte) {
 	s, fd, secure, client := c.site, c.fd, c.tls, c.client
 	first := append([]byte(nil), data...)
 	c.counted = false // the connection stays open
-	l.release(c)
+	l.unwatch(c)
 	defer l.connClosed(s)
 	f := os.NewFile(uintptr(fd), "handed over")
 	conn, err := net.FileConn(f)
@@ -65,15 +29,7 @@ func (l *loop) delegate(c *conn, data []byte) {
 		return
 	}
 	tcp := &delegatedConn{TCPConn: conn.(*net.TCPConn), leave: sync.OnceFunc(func() { l.srv.clients.Leave(client.Addr()) })}
-	if s.closing {
-		tcp.Close()
-		return
-	}
-	select {
-	case s.delegated <- withFirst(tcp, net.TCPAddrFromAddrPort(client), secure, first):
-	default:
-		tcp.Close() // the queue is full
-	}
+	s.serveHTTP1(withFirst(tcp, net.TCPAddrFromAddrPort(client), secure, first))
 }
 
 // delegatedConn is a client connection owned by package nethttp. It counts against the per-client
@@ -94,9 +50,6 @@ func withFirst(conn *delegatedConn, client net.Addr, secure *tlsConn, first []by
 		return &prefixed{conn, client, prefix{conn, first}}
 	}
 	secure.socket.delegated = conn
-	if len(first) == 0 {
-		return secure.conn // net/http needs a *tls.Conn to serve HTTP/2
-	}
 	return &prefixedTLS{secure.conn, prefix{secure.conn, first}}
 }
 

@@ -208,7 +208,7 @@ func (l *loop) begin(c *conn, data []byte) {
 	}
 	view := l.srv.cfg.Set.View()
 	from := originOf(c, view.Table, req, data)
-	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.HandlesCleartext(view, c.site.Site, from, text(req.Host), text(req.Path)) {
+	if l.srv.cfg.DelegateAll || rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.HandlesCleartext(view, c.site.Site, from, text(req.Host), text(req.Path)) {
 		l.delegate(c, data)
 		return
 	}

@@ -112,7 +112,7 @@ func (l *loop) emptyPipe(c *conn) bool {
 	return err == nil && p.size == 0
 }
 
-// unwatch removes c from the loop and leaves its descriptor open for another process.
+// unwatch removes c from the loop and leaves its descriptor open for its next owner.
 func (l *loop) unwatch(c *conn) {
 	_ = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_DEL, int(c.fd), nil)
 	l.release(c)

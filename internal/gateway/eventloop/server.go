@@ -51,6 +51,8 @@ type Config struct {
 	Loops  int             // default one per CPU
 	Std    *nethttp.Server // serves the requests that the loops do not support
 	Access *access.Log     // nil: none
+	// DelegateAll passes every HTTP connection to Std at its first request.
+	DelegateAll bool
 	// Affinity is the same as in nethttp.Config.
 	Affinity func(app, service string) *affinity.Affinity
 	// Tracer records spans. If nil, trace headers are forwarded unchanged.
@@ -191,30 +193,27 @@ func (ln *Listener) forget() {
 // site is one loop's share of a Listener.
 type site struct {
 	nethttp.Site
-	fd        int32
-	name      string
-	delegated chan<- net.Conn          // connections delegated to package nethttp
-	backend   func() *upstream.Backend // set for a TCP or UDP service
-	flows     map[flowKey]*conn        // nil for TCP
-	lookups   map[flowKey]*lookup      // flows that have no replica yet
-	by        holdfast.SessionName     // how datagrams identify sessions; zero if they do not
-	socket    int                      // index among the listener's sockets
-	watched   bool                     // the socket is registered with epoll
-	closing   bool                     // no new requests
-	successor func(ConnState)          // receives the connections during a handover; otherwise nil
-	conns     int
-	done      func() // called once, when the last connection is gone after a close or handover
+	fd         int32
+	name       string
+	serveHTTP1 func(net.Conn)           // starts serving a connection in package nethttp
+	backend    func() *upstream.Backend // set for a TCP or UDP service
+	flows      map[flowKey]*conn        // nil for TCP
+	lookups    map[flowKey]*lookup      // flows that have no replica yet
+	by         holdfast.SessionName     // how datagrams identify sessions; zero if they do not
+	socket     int                      // index among the listener's sockets
+	watched    bool                     // the socket is registered with epoll
+	closing    bool                     // no new requests
+	successor  func(ConnState)          // receives the connections during a handover; otherwise nil
+	conns      int
+	done       func() // called once, when the last connection is gone after a close or handover
 }
 
 // Serve serves connections until ctx is done. It then stops accepting and gives open connections up
 // to grace to finish.
-func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
-	handed := newDelegateListener(ln.addr)
-	var all sync.WaitGroup
-	var rest error
-	delegateCtx, cancelDelegate := context.WithCancelCause(context.WithoutCancel(ctx))
-	if !ln.udp {
-		all.Go(func() { rest = ln.srv.cfg.Std.Serve(delegateCtx, handed, ln.site, grace) })
+func (ln *Listener) Serve(ctx context.Context, grace time.Duration) {
+	var delegated sync.WaitGroup
+	serveHTTP1 := func(c net.Conn) {
+		delegated.Go(func() { ln.srv.cfg.Std.ServeHTTP1(ctx, c, ln.site, grace) })
 	}
 	var loops sync.WaitGroup
 	sites := make([]*site, len(ln.fds))
@@ -223,7 +222,7 @@ func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
 		loops.Add(1)
 		sites[i] = &site{
 			Site: ln.site, fd: fd, name: ln.name, backend: ln.backend, socket: i, watched: true,
-			delegated: handed.conns, done: loops.Done,
+			serveHTTP1: serveHTTP1, done: loops.Done,
 		}
 		if ln.udp {
 			sites[i].flows, sites[i].lookups, sites[i].watched = map[flowKey]*conn{}, map[flowKey]*lookup{}, !ln.inherited
@@ -233,7 +232,6 @@ func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
 	close(ln.served)
 	<-ctx.Done()
 	ln.srv.listeners.CompareAndDelete(ln.name, ln)
-	cancelDelegate(context.Cause(ctx))
 	leave := (*loop).closeSite
 	if ln.srv.successor.Load() != nil && ln.site.TLS == nil {
 		leave = (*loop).handOverSite
@@ -249,8 +247,7 @@ func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
 	limit := time.AfterFunc(upstream.Grace(ctx, grace), func() { ln.each(sites, (*loop).abortSite) })
 	defer limit.Stop()
 	loops.Wait()
-	all.Wait()
-	return rest
+	delegated.Wait()
 }
 
 // Unbound returns a channel that is closed when Serve has released the address after its context is

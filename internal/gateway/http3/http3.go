@@ -54,7 +54,7 @@ type server struct {
 }
 
 // Serve serves HTTP/3 on conn until ctx is done. It then stops accepting, sends GOAWAY, and gives
-// in-flight requests up to grace to finish, as nethttp.Server.Serve does. It closes conn.
+// in-flight requests up to grace to finish. It closes conn.
 func Serve(ctx context.Context, conn *net.UDPConn, grace time.Duration, cfg Config) error {
 	limits := cfg.Limits.WithDefaults()
 	tr := &quic.Transport{Conn: conn, ConnectionIDLength: 8, VerifySourceAddress: verify(rate.NewLimiter(unvalidatedRate, unvalidatedRate))}

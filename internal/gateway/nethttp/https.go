@@ -101,13 +101,6 @@ func authority(host string, port int) string {
 	return host
 }
 
-// http2 returns the limits for HTTP/2 connections and the ping settings that detect dead clients.
-func http2(l upstream.Limits) *http.HTTP2Config {
-	return &http.HTTP2Config{
-		MaxConcurrentStreams: 256, SendPingTimeout: 30 * time.Second, PingTimeout: 15 * time.Second, WriteByteTimeout: l.Stall,
-	}
-}
-
 // FlushError flushes the response, subject to the stall timeout.
 func (r *recorder) FlushError() error {
 	r.setDeadline()

@@ -1,7 +1,7 @@
 // Package nethttp is the gateway's HTTP data path built on net/http and httputil.ReverseProxy. It
-// supports all of HTTP/1.1 and serves the requests that the event loops do not.
+// has no listeners: it serves the connections that the event loops delegate to it, and HTTP/3 requests.
 //
-// May import only gateway/{access,affinity,filter,http1,message,proxyproto,route,trace,upstream}
+// May import only gateway/{access,affinity,filter,http1,message,route,trace,upstream}
 // and the standard library.
 package nethttp
 
@@ -9,10 +9,8 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httputil"
 	"net/netip"
@@ -26,7 +24,6 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/filter"
 	"github.com/holdfast/holdfast/internal/gateway/http1"
 	"github.com/holdfast/holdfast/internal/gateway/message"
-	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/trace"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
@@ -43,9 +40,7 @@ type Config struct {
 	// Affinity returns a service's session affinity, or nil. It is called only for routes with
 	// sessions.
 	Affinity func(app, service string) *affinity.Affinity
-	// Proxies are the trusted proxies, whose connections start with a PROXY protocol header.
-	Proxies proxyproto.Proxies
-	Log     *slog.Logger
+	Log      *slog.Logger
 }
 
 // Server serves HTTP. Safe for concurrent use.
@@ -115,84 +110,6 @@ func New(cfg Config) *Server {
 
 // Handler returns a handler for requests to site that another server has read.
 func (s *Server) Handler(site Site) http.Handler { return handler{s, site} }
-
-// Serve serves l until ctx is done. It then stops accepting and gives open connections up to grace
-// to finish. It closes l. Connections to a TLS site must be, or behave like, a *tls.Conn.
-func (s *Server) Serve(ctx context.Context, l net.Listener, site Site, grace time.Duration) error {
-	srv := &http.Server{
-		Handler:           handler{s, site},
-		ReadHeaderTimeout: s.cfg.Limits.Head,
-		IdleTimeout:       s.cfg.Limits.Idle,
-		MaxHeaderBytes:    s.cfg.Limits.HeadBytes,
-		ErrorLog:          slog.NewLogLogger(s.cfg.Log.Handler(), slog.LevelDebug),
-		HTTP2:             http2(s.cfg.Limits),
-	}
-	if site.TLS != nil {
-		srv.TLSConfig = site.TLS.Clone() // the server modifies it
-	}
-	done := make(chan error, 1)
-	stop := context.AfterFunc(ctx, func() {
-		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), upstream.Grace(ctx, grace))
-		defer cancel()
-		err := srv.Shutdown(limit)
-		if err != nil {
-			err = srv.Close()
-		}
-		done <- err
-	})
-	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		stop()
-		return fmt.Errorf("serve %s: %w", l.Addr(), err)
-	}
-	return <-done
-}
-
-// Listener is a listening address of a Server.
-type Listener struct {
-	net.Listener
-	srv     *Server
-	site    Site
-	once    sync.Once
-	unbound chan struct{}
-}
-
-// Listen binds addr; network is tcp, tcp4 or tcp6.
-func (s *Server) Listen(network, addr string, site Site) (*Listener, error) {
-	l, err := net.Listen(network, addr)
-	if err != nil {
-		return nil, err
-	}
-	return s.On(l, site), nil
-}
-
-// On wraps l in a Listener of the server.
-func (s *Server) On(l net.Listener, site Site) *Listener {
-	return &Listener{Listener: l, srv: s, site: site, unbound: make(chan struct{})}
-}
-
-// Close implements net.Listener.
-func (l *Listener) Close() error {
-	defer l.once.Do(func() { close(l.unbound) })
-	return l.Listener.Close()
-}
-
-// Unbound returns a channel that is closed when the address is released, soon after Serve's context
-// is done.
-func (l *Listener) Unbound() <-chan struct{} { return l.unbound }
-
-// Secure enables TLS on l. It must be called before Serve.
-func (l *Listener) Secure(config *tls.Config) { l.site.TLS = config }
-
-// Serve is Server.Serve.
-func (l *Listener) Serve(ctx context.Context, grace time.Duration) error {
-	var under net.Listener = proxyproto.Listener{
-		Listener: l, Proxies: l.srv.cfg.Proxies, Clients: l.srv.cfg.Set.Clients(), Within: l.srv.cfg.Limits.Head,
-	}
-	if l.site.TLS != nil {
-		under = tls.NewListener(under, l.site.TLS)
-	}
-	return l.srv.Serve(ctx, under, l.site, grace)
-}
 
 // exchange is one in-flight request.
 type exchange struct {

@@ -2,7 +2,7 @@
 // (https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt). A proxy sends the header at the
 // start of a connection to pass on the client's address.
 //
-// May import only the standard library and golang.org/x/sys.
+// May import only the standard library.
 package proxyproto
 
 import (
