@@ -178,7 +178,9 @@ func TestForwardAuth(t *testing.T) {
 
 // Requests that wait for an auth decision have the same limits and fair queueing as those that wait
 // for a replica.
-func TestPendingAuthIsLimited(t *testing.T) {
+func TestPendingAuthIsLimited(t *testing.T) { onEach(t, pendingAuthIsLimited) }
+
+func pendingAuthIsLimited(t *testing.T, engine func(*Config)) {
 	asked, decide := make(chan struct{}, 10), make(chan struct{})
 	door := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		asked <- struct{}{}
@@ -188,7 +190,7 @@ func TestPendingAuthIsLimited(t *testing.T) {
 		}
 	}))
 	t.Cleanup(door.Close)
-	r := filtered(t, func(c *Config) { c.Hold.HoldMax = 2 }, holdfast.Route{
+	r := filtered(t, func(c *Config) { engine(c); c.Hold.HoldMax = 2 }, holdfast.Route{
 		Auth: &holdfast.Auth{Forward: &holdfast.ForwardAuth{URL: door.URL, Timeout: holdfast.Duration(time.Minute)}},
 	}, nil)
 	answers := make(chan int, 10)

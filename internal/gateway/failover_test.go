@@ -409,10 +409,12 @@ func TestNewGatewayTakesOverTheDrains(t *testing.T) {
 }
 
 // A short, truncated response is not forwarded. The request is retried if that is allowed.
-func TestTruncatedResponseIsRetried(t *testing.T) {
+func TestTruncatedResponseIsRetried(t *testing.T) { onEach(t, truncatedResponseIsRetried) }
+
+func truncatedResponseIsRetried(t *testing.T, engine func(*Config)) {
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		t.Run(method, func(t *testing.T) {
-			r, port := newRig(t, func(c *Config) { c.Engine = "loops" }), testenv.Port(t)
+			r, port := newRig(t, engine), testenv.Port(t)
 			r.deploy(1, httpSpec(port))
 			var asked atomic.Bool
 			half := r.serveRaw(1, port, func(conn net.Conn) {

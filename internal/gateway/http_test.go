@@ -283,8 +283,7 @@ func TestResponseBeforeTheBodyIsSent(t *testing.T) {
 			if err != nil {
 				continue // a client may fail to write before it reads the response
 			}
-			// net/http's Transport may report the write error instead of the response.
-			if std := r.gw.cfg.Engine == "std"; resp.StatusCode != 413 && !(std && resp.StatusCode == 502) {
+			if resp.StatusCode != 413 {
 				t.Errorf("%d bytes at once: got %d", size, resp.StatusCode)
 			}
 		}
@@ -298,4 +297,19 @@ func TestPropfindIsNotTakenForHTTP2(t *testing.T) {
 	if resp, body := r.ask("PROPFIND /"); resp.StatusCode != http.StatusOK || !strings.HasPrefix(body, "PROPFIND /") {
 		t.Errorf("got %d %q", resp.StatusCode, body)
 	}
+}
+
+func TestContentTypeIsNotGuessed(t *testing.T) {
+	onEach(t, func(t *testing.T, engine func(*Config)) {
+		r, port := newRig(t, engine), testenv.Port(t)
+		r.deploy(1, httpSpec(port))
+		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header()["Content-Type"] = nil
+			io.WriteString(w, "<html>")
+		}))
+		resp, err := r.client().Get("http://" + r.addr + "/")
+		if read(t, resp, err); resp.Header["Content-Type"] != nil {
+			t.Errorf("Content-Type is %q", resp.Header["Content-Type"])
+		}
+	})
 }

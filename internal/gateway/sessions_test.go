@@ -2,11 +2,13 @@ package gateway
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
 	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -384,6 +386,26 @@ func TestAMoveBreaksNoRequest(t *testing.T) {
 		close(out)
 		if got := <-answered; got != strings.Join(first, " ") {
 			t.Errorf("who was in flight was answered %q, want %q", got, strings.Join(first, " "))
+		}
+	})
+}
+
+// A POST is sent again, with its body, after a replica responds that it does not own the session.
+func TestMisdirectedPostIsResent(t *testing.T) {
+	onEach(t, func(t *testing.T, engine func(*Config)) {
+		port := testenv.Port(t)
+		r, _ := withSessions(t, engine, port, holdfast.Sessions{
+			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
+		})
+		var refusal sync.Once
+		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			body, _ := io.ReadAll(req.Body)
+			refusal.Do(func() { w.WriteHeader(http.StatusMisdirectedRequest) })
+			w.Write(body)
+		}))
+		resp, err := r.client().Post("http://"+r.addr+"/?room=a", "", strings.NewReader("hello"))
+		if body := read(t, resp, err); resp.StatusCode != http.StatusOK || body != "hello" {
+			t.Errorf("%d %q", resp.StatusCode, body)
 		}
 	})
 }

@@ -22,10 +22,6 @@ const (
 // which has more overhead.
 const copyUpTo = 4 << 10
 
-// bufferUpTo is the largest response, including its head, that is buffered in full before it is
-// forwarded. If the replica dies partway through, the request can still be retried.
-const bufferUpTo = 16 << 10
-
 // responseHeadBytes is the maximum size of a response head.
 const responseHeadBytes = 64 << 10
 
@@ -90,7 +86,7 @@ func (l *loop) backData(b *conn, data []byte) {
 func (l *loop) short(b *conn, data []byte) bool {
 	x, resp := b.x, &l.resp
 	size := int64(resp.Size) + resp.Length
-	if resp.Chunked || resp.Length <= 0 || resp.Bodyless(x.head) || size > bufferUpTo || int64(len(data)) >= size {
+	if resp.Chunked || resp.Length <= 0 || resp.Bodyless(x.head) || size > upstream.ShortResponse || int64(len(data)) >= size {
 		return false
 	}
 	if x.whole = int(size); len(b.in) == 0 {

@@ -175,30 +175,30 @@ func (c *Chain) Finish(r *message.Request, h message.Header) {
 	c.response.apply(h)
 }
 
-// Serve runs the whole chain around next, which proxies to the replica. m must describe the same
-// request as r.
-func (c *Chain) Serve(w http.ResponseWriter, r *http.Request, m *message.Request, next http.Handler) {
+// Serve applies the response filters to rejection, the result of Admit. If that is nil, it applies
+// them to the response of next, which proxies to the replica. m must describe the same request as r.
+func (c *Chain) Serve(w http.ResponseWriter, r *http.Request, m *message.Request, rejection *Response, next http.Handler) {
 	if c.response != nil {
 		w = &headWriter{ResponseWriter: w, final: func(h http.Header, _ int) { c.response.apply(message.HTTP(h)) }}
 	}
 	if c.compress == nil {
-		c.serve(w, r, m, next)
+		c.serve(w, r, m, rejection, next)
 		return
 	}
 	cw := &compressWriter{ResponseWriter: w, rules: c.compress, request: r}
-	c.serve(cw, r, m, next)
+	c.serve(cw, r, m, rejection, next)
 	cw.finish() // not deferred: after a panic, a truncated response must not look complete
 }
 
-func (c *Chain) serve(w http.ResponseWriter, r *http.Request, m *message.Request, next http.Handler) {
+func (c *Chain) serve(w http.ResponseWriter, r *http.Request, m *message.Request, rejection *Response, next http.Handler) {
 	if c.pages != nil {
 		w = &pageWriter{ResponseWriter: w, pages: c.pages}
 	}
 	if c.cors != nil {
 		w = &headWriter{ResponseWriter: w, final: func(h http.Header, _ int) { c.cors.mark(m, message.HTTP(h)) }}
 	}
-	if a := c.Admit(r.Context(), m, 0); a != nil {
-		a.Write(w)
+	if rejection != nil {
+		rejection.Write(w)
 		return
 	}
 	if c.maxBody > 0 && r.ContentLength != 0 && r.Body != nil {

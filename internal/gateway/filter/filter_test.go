@@ -326,7 +326,8 @@ func FuzzChain(f *testing.F) {
 			"Access-Control-Request-Headers": {wanted}, "Authorization": {auth},
 		}
 		w := httptest.NewRecorder()
-		chain.Serve(w, r, message.Of(r), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		m := message.Of(r)
+		chain.Serve(w, r, m, chain.Admit(r.Context(), m, 0), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/plain")
 			fmt.Fprint(w, "hello, ", target)
 		}))
@@ -350,7 +351,8 @@ func FuzzChain(f *testing.F) {
 			t.Fatalf("path %q", p)
 		}
 		w = httptest.NewRecorder()
-		away.Serve(w, r, message.Of(r), nil)
+		m = message.Of(r)
+		away.Serve(w, r, m, away.Admit(r.Context(), m, 0), nil)
 		if to := w.Header().Get("Location"); w.Code == 308 && !strings.HasPrefix(to, "http://a.test/") {
 			t.Fatalf("redirected to %q", to)
 		}

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
+
+	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
 // replayBody is a request body that buffers what was read, up to a limit, so that the request can
@@ -28,14 +30,17 @@ func newReplayBody(r *http.Request, from io.Reader, limit int) *replayBody {
 	if r.Body == nil || r.Body == http.NoBody || r.ContentLength == 0 {
 		return nil
 	}
-	if !replays(r.Method) {
-		limit = 0
-	}
 	return &replayBody{from: from, limit: limit}
 }
 
-// replays reports whether it is worth keeping the body of a request with this method.
-func replays(method string) bool { return method != http.MethodPost && method != http.MethodPatch }
+// replayLimit returns how much of x's body is kept for another attempt. Any request of a session may
+// be resent, because a replica that does not own the session does nothing.
+func (s *Server) replayLimit(x *exchange) int {
+	if x.session == "" && !upstream.Idempotent(x.request.Method) {
+		return 0
+	}
+	return s.cfg.Limits.ReplayBytes
+}
 
 // try returns a reader of the whole body. Earlier readers fail from now on, since a transport may
 // still be using one.

@@ -189,7 +189,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.forward(rec, r)
 		return
 	}
-	x.route.Filter.Serve(rec, r, x.request, http.HandlerFunc(h.forward))
+	x.route.Filter.Serve(rec, r, x.request, x.admit(r), http.HandlerFunc(h.forward))
 }
 
 // dropNominated removes the headers that Connection names, and their names from Connection. ReverseProxy would do it only
@@ -220,7 +220,7 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request) {
 	}
 	x.copy = s.newMirrorRequest(x, r)
 	defer x.copy.end()
-	x.body = newReplayBody(r, x.copy.tee(stallReader{x.rec, r.Body}), s.cfg.Limits.ReplayBytes)
+	x.body = newReplayBody(r, x.copy.tee(stallReader{x.rec, r.Body}), s.replayLimit(x))
 	s.proxy.ServeHTTP(w, r)
 }
 
@@ -372,6 +372,9 @@ func (r *recorder) WriteHeader(status int) {
 	}
 	if r.altSvc != "" && status >= 200 {
 		r.Header().Set("Alt-Svc", r.altSvc)
+	}
+	if _, ok := r.Header()["Content-Type"]; !ok && status >= 200 {
+		r.Header()["Content-Type"] = nil // or the server guesses one from the body
 	}
 	r.ResponseWriter.WriteHeader(status)
 }

@@ -1,6 +1,7 @@
 package nethttp
 
 import (
+	"context"
 	"net/http"
 	"strconv"
 	"time"
@@ -33,13 +34,13 @@ func (s *Server) resolveSession(x *exchange, w http.ResponseWriter) bool {
 
 // pick returns the endpoint for x: its session's, or any.
 func (x *exchange) pick(r *http.Request, deadline time.Duration) (*upstream.Endpoint, error) {
-	want := upstream.Want{Client: x.request.Client, Deadline: deadline, Avoid: x.last}
+	want := upstream.Want{Client: x.request.Client, Deadline: deadline, Avoid: x.last, Bytes: heldBytes(r)}
 	if x.affinity == nil {
 		return x.backend.Wait(r.Context(), want)
 	}
 	x.assignment.Leave()
 	x.assignment = nil
-	assignment, err := x.affinity.Acquire(r.Context(), affinity.Request{Session: x.session, Backends: x.view.Candidates(x.route, x.backend), Want: want})
+	assignment, err := x.acquire(r, affinity.Request{Session: x.session, Backends: x.view.Candidates(x.route, x.backend), Want: want})
 	if err != nil {
 		return nil, err
 	}
@@ -49,6 +50,23 @@ func (x *exchange) pick(r *http.Request, deadline time.Duration) (*upstream.Endp
 		h.Set(affinity.EpochHeader, strconv.FormatInt(assignment.Epoch, 10))
 	}
 	return assignment.Endpoint, nil
+}
+
+// acquire returns the assignment of x's session. Looking up an owner counts as a slow step, except
+// for WebSockets: all those of a replica move at once, and must not be refused.
+func (x *exchange) acquire(r *http.Request, req affinity.Request) (*affinity.Assignment, error) {
+	if !x.affinity.Owned(x.session) || r.Header.Get("Upgrade") != "" {
+		return x.affinity.Acquire(r.Context(), req)
+	}
+	assignment := x.affinity.Known(req)
+	if assignment != nil {
+		return assignment, nil
+	}
+	err := x.whilePending(r, func(ctx context.Context) (err error) {
+		assignment, err = x.affinity.Acquire(ctx, req)
+		return err
+	})
+	return assignment, err
 }
 
 // misdirected reports whether a replica rejected x because it does not own the session (421, RFC

@@ -1,6 +1,7 @@
 package nethttp
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -107,6 +108,9 @@ func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (
 		out.Body = x.body.try(func() { slow.Reset(limit) })
 	}
 	resp, err := t.pool(ep).of(r, ep.HTTP2).RoundTrip(out)
+	if err == nil && isShort(r, resp) {
+		err = bufferBody(resp)
+	}
 	slow.Stop()
 	if err != nil {
 		stop()
@@ -141,6 +145,25 @@ func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (
 		})
 	}
 	return resp, nil
+}
+
+// isShort reports whether resp, the response to r, has a body that is forwarded only when it is
+// complete.
+func isShort(r *http.Request, resp *http.Response) bool {
+	if r.Method == http.MethodHead || resp.StatusCode == http.StatusNotModified {
+		return false
+	}
+	return resp.ContentLength > 0 && resp.ContentLength <= upstream.ShortResponse
+}
+
+// bufferBody reads resp's body into memory.
+func bufferBody(resp *http.Response) error {
+	from := resp.Body
+	defer from.Close()
+	body := bytes.NewBuffer(make([]byte, 0, resp.ContentLength+bytes.MinRead))
+	_, err := body.ReadFrom(from)
+	resp.Body = io.NopCloser(body)
+	return err
 }
 
 // explain maps a transport error to one of the gateway's errors.
@@ -181,7 +204,7 @@ func (s *Server) pool(ep *upstream.Endpoint) *pool {
 		if err != nil {
 			return nil, dialError{err}
 		}
-		return c, nil
+		return newReplicaConn(c), nil
 	}
 	p, loaded := s.pools.LoadOrStore(ep, &pool{
 		safe: newTransport(dial, 30*time.Second), unsafe: newTransport(dial, unsafeIdle), http2: newTransport(dial, 30*time.Second),

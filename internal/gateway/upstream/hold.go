@@ -249,6 +249,7 @@ type Want struct {
 	Client   netip.Addr    // for fair queueing
 	Deadline time.Duration // since the Set's start
 	Avoid    *Endpoint     // as for Pick
+	Bytes    int64         // memory that the caller holds while it waits
 	Flow     bool          // it is a UDP flow
 }
 
@@ -256,7 +257,7 @@ type Want struct {
 func (b *Backend) Wait(ctx context.Context, want Want) (*Endpoint, error) {
 	now := b.set.Now()
 	woken := make(chan struct{}, 1)
-	w := &Waiter{Client: want.Client, Flow: want.Flow, Wake: func() { woken <- struct{}{} }}
+	w := &Waiter{Client: want.Client, Bytes: want.Bytes, Flow: want.Flow, Wake: func() { woken <- struct{}{} }}
 	for first := true; ; first = false {
 		if ep := b.Pick(rand.Uint64(), now, want.Avoid); ep != nil {
 			return ep, nil

@@ -75,3 +75,7 @@ func GRPC(contentType string) bool {
 	rest, ok := strings.CutPrefix(contentType, "application/grpc")
 	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
+
+// ShortResponse is the size up to which a response of a declared length is forwarded only when it
+// is complete. If the replica dies partway through, the request can still be retried.
+const ShortResponse = 16 << 10
