@@ -12,12 +12,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"time"
 
+	"github.com/holdfast/holdfast/test/bench/result"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -67,7 +66,7 @@ func measure(t netlab.TB, p platform, n, step int) []figure {
 		took, now := time.Since(began), readUsage(t, p.node)
 		rate := float64(to-from) / took.Seconds()
 		fmt.Printf("%s %4d to %4d: %5.1f a second, %5.1f ms of platform CPU each, load average %s\n",
-			p.node.Name, from+1, to, rate, 1000*(now.cpu-last.cpu).Seconds()/float64(to-from), loadAverage())
+			p.node.Name, from+1, to, rate, 1000*(now.cpu-last.cpu).Seconds()/float64(to-from), result.LoadAverage())
 		rates, total, last = append(rates, rate), total+took, now
 	}
 	if len(rates) > 1 {
@@ -105,12 +104,6 @@ func wantAnswers(t netlab.TB, p platform, n int) {
 	if len(names) != n {
 		t.Fatalf("%d of %d containers answered", len(names), n)
 	}
-}
-
-func loadAverage() string {
-	text, _ := os.ReadFile("/proc/loadavg")
-	minute, _, _ := strings.Cut(string(text), " ")
-	return minute
 }
 
 // figure is a cost per replica.

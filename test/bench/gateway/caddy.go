@@ -7,17 +7,16 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // caddyVersion is what the gateway is measured against.
 const caddyVersion = "v2.11.9"
 
 // caddy builds Caddy, once for this machine, and starts it.
-func (b *bench) caddy(ctx context.Context) error {
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return err
-	}
+func (b *bench) caddy(ctx context.Context) {
+	cache := must.Get(os.UserCacheDir())
 	dir := filepath.Join(cache, "holdfast", "bench", "caddy-"+caddyVersion)
 	program := filepath.Join(dir, "caddy")
 	if _, err := os.Stat(program); err != nil {
@@ -25,7 +24,7 @@ func (b *bench) caddy(ctx context.Context) error {
 		cmd.Env = append(os.Environ(), "GOBIN="+dir, "GOFLAGS=")
 		cmd.Dir = b.dir // outside of this module
 		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("build caddy %s: %w: %s", caddyVersion, err, out)
+			must.Failf("build caddy %s: %w: %s", caddyVersion, err, out)
 		}
 	}
 	var to, sockets strings.Builder
@@ -33,7 +32,7 @@ func (b *bench) caddy(ctx context.Context) error {
 		fmt.Fprintf(&to, " %s:%d", ip, backendPort)
 		fmt.Fprintf(&sockets, " %s:%d", ip, socketPort)
 	}
-	path, err := b.write("Caddyfile", fmt.Sprintf(`{
+	path := b.write("Caddyfile", fmt.Sprintf(`{
 	admin off
 	auto_https off
 	persist_config off
@@ -64,12 +63,6 @@ https://localhost:18111 {
 	import u
 }
 `, to.String(), b.file(certFile), b.file(keyFile), b.file("caddy"), sockets.String()))
-	if err != nil {
-		return err
-	}
-	p, err := b.launch(ctx, "caddy", 18110, proxyCPU, program, "run", "--adapter", "caddyfile", "--config", path)
-	if err == nil {
-		p.secure = 18111
-	}
-	return err
+	p := b.launch(ctx, "caddy", 18110, proxyCPU, program, "run", "--adapter", "caddyfile", "--config", path)
+	p.secure = 18111
 }

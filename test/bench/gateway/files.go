@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/pkg/holdfast"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // fileSizes lists the static site's file sizes and the connection count for each.
@@ -23,64 +24,40 @@ var fileSizes = []struct{ bytes, conns int }{{1000, 64}, {100_000, 64}, {10_000_
 var siteDigest = strings.Repeat("0", 64)
 
 // files measures static files against nginx, each with a worker or loop of its own.
-func (b *bench) files(ctx context.Context, rounds int) error {
+func (b *bench) files(ctx context.Context, rounds int) {
 	sites := filepath.Join(b.dir, "sites")
 	root := filepath.Join(sites, siteDigest, holdfast.SiteFiles)
-	if err := writeSite(root); err != nil {
-		return err
-	}
+	writeSite(root)
 	conf := fmt.Sprintf("tcp_nopush on; server { listen 127.0.0.1:18094; root %s; }", root)
-	path, err := b.write("files.conf", fmt.Sprintf(nginxCommon, b.dir, "files", conf))
-	if err != nil {
-		return err
-	}
-	if _, err := b.launch(ctx, "nginx", 18094, proxyCPU, "nginx", "-c", path); err != nil {
-		return err
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	if _, err := b.launch(ctx, "holdfast", 18121, proxyCPU, self, "serve", "loops", "18121", "site", sites); err != nil {
-		return err
-	}
+	path := b.write("files.conf", fmt.Sprintf(nginxCommon, b.dir, "files", conf))
+	b.launch(ctx, "nginx", 18094, proxyCPU, "nginx", "-c", path)
+	b.gateway(ctx, "holdfast", "loops", 18121, "site", sites)
 	candidates := b.proxies[len(b.proxies)-2:]
 	for _, f := range fileSizes {
 		what := fmt.Sprintf("static file of %d bytes, %d connections", f.bytes, f.conns)
-		err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(f.bytes), f.conns) })
-		if err != nil {
-			return err
-		}
+		b.turns(what, rounds, candidates, func(p *proxy) sample { return b.wrk(ctx, p, p.url(f.bytes), f.conns) })
 	}
-	return nil
 }
 
 // writeSite writes a site's files to root, and its file list next to root.
-func writeSite(root string) error {
-	if err := os.MkdirAll(root, 0o755); err != nil {
-		return err
-	}
+func writeSite(root string) {
+	must.Do(os.MkdirAll(root, 0o755))
 	var list holdfast.Site
 	for _, size := range append([]int{200}, fileSizes[0].bytes, fileSizes[1].bytes, fileSizes[2].bytes) {
 		body := bytes.Repeat([]byte("x"), size)
 		sum := sha256.Sum256(body)
 		name := fmt.Sprint(size)
-		if err := os.WriteFile(filepath.Join(root, name), body, 0o644); err != nil {
-			return err
-		}
+		must.Do(os.WriteFile(filepath.Join(root, name), body, 0o644))
 		list.Files = append(list.Files, holdfast.SiteFile{
 			Path: name, Size: int64(size), Digest: hex.EncodeToString(sum[:]), Modified: time.Now().UTC().Truncate(time.Second),
 		})
 	}
-	data, err := json.Marshal(list)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(filepath.Dir(root), holdfast.SiteManifest), data, 0o644)
+	data := must.Get(json.Marshal(list))
+	must.Do(os.WriteFile(filepath.Join(filepath.Dir(root), holdfast.SiteManifest), data, 0o644))
 }
 
 // seedSite makes the service a static site, whose files the gateway finds by its digest.
-func seedSite(tx *store.Tx) error {
+func seedSite(tx *store.Tx) {
 	const id = "bench-web-1"
 	tx.Put(&holdfast.Service{App: "bench", Name: "web", Release: 1})
 	tx.Put(&holdfast.Release{App: "bench", Service: "web", Number: 1, Spec: holdfast.Spec{
@@ -89,5 +66,4 @@ func seedSite(tx *store.Tx) error {
 	}})
 	tx.Put(&holdfast.Replica{ID: id, App: "bench", Service: "web", Release: 1, Slot: 1, Node: "n1", Desired: holdfast.Run})
 	tx.Put(&holdfast.Status{ID: id, Node: "n1", State: holdfast.Running, Ready: true})
-	return nil
 }

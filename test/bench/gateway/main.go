@@ -10,37 +10,34 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"flag"
-	"fmt"
 	"os"
-	"os/signal"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
+
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "bench gateway:", err)
-		os.Exit(1)
+	must.Main("bench gateway", func(ctx context.Context) { run(ctx, os.Args[1:]) })
+}
+
+func run(ctx context.Context, args []string) {
+	switch {
+	case len(args) > 0 && args[0] == "serve":
+		serve(ctx, args[1:])
+	case len(args) > 0 && args[0] == "echo":
+		serveEcho(ctx)
+	case len(args) > 0 && args[0] == "messages":
+		exchange(args[1:])
+	default:
+		compare(ctx, args)
 	}
 }
 
-func run(ctx context.Context, args []string) error {
-	if len(args) > 0 {
-		switch args[0] {
-		case "serve":
-			return serve(ctx, args[1:])
-		case "echo":
-			return serveEcho(ctx)
-		case "messages":
-			return exchange(args[1:])
-		}
-	}
+// compare runs the measurements that the flags in args ask for.
+func compare(ctx context.Context, args []string) {
 	flags := flag.NewFlagSet("gateway", flag.ContinueOnError)
 	rounds := flags.Int("rounds", 5, "rounds; the median is printed")
 	seconds := flags.Int("seconds", 3, "length of one measurement")
@@ -57,69 +54,49 @@ func run(ctx context.Context, args []string) error {
 	routes := flags.Int("routes", 0, "measure what that many routes cost instead, against one")
 	caddy := flags.Bool("caddy", false, "measure Caddy too, which is built first")
 	all := flags.Bool("all", false, "measure all of it, one after the other")
-	if err := flags.Parse(args); err != nil {
-		return err
-	}
-	counts, err := numbers(*conns)
-	if err != nil {
-		return err
-	}
-	bodies, err := numbers(*sizes)
-	if err != nil {
-		return err
-	}
-	dir, err := os.MkdirTemp("", "holdfast-bench-gateway-")
-	if err != nil {
-		return err
-	}
+	must.Do(flags.Parse(args))
+	counts := numbers(*conns)
+	bodies := numbers(*sizes)
+	dir := must.Get(os.MkdirTemp("", "holdfast-bench-gateway-"))
 	defer os.RemoveAll(dir)
 	b := &bench{dir: dir, length: time.Duration(*seconds) * time.Second}
 	defer b.stop()
-	if err := b.start(ctx, strings.Split(*engines, ","), bodies); err != nil {
-		return err
-	}
+	b.start(ctx, strings.Split(*engines, ","), bodies)
 	if *caddy {
-		if err := b.caddy(ctx); err != nil {
-			return err
-		}
+		b.caddy(ctx)
 	}
 	measurements := []struct {
 		asked bool
-		run   func() error
+		run   func()
 	}{
-		{*sockets > 0 || *all, func() error { return b.sockets(ctx, cmp.Or(*sockets, 5000)) }},
-		{*http2 || *all, func() error { return b.http2(ctx, *rounds, bodies, "in clear text", b.speakers(), (*proxy).clear) }},
-		{*secure || *all, func() error { return b.secure(ctx, *rounds, bodies) }},
-		{*relay || *all, func() error { return b.relay(ctx, *rounds) }},
-		{*tokens || *all, func() error { return b.tokens(ctx, *rounds) }},
-		{*files || *all, func() error { return b.files(ctx, *rounds) }},
-		{*sessions || *all, func() error { return b.sessions(ctx, *rounds) }},
-		{*routes > 0 || *all, func() error { return b.routes(ctx, *rounds, cmp.Or(*routes, 10_000)) }},
+		{*sockets > 0 || *all, func() { b.sockets(ctx, cmp.Or(*sockets, 5000)) }},
+		{*http2 || *all, func() { b.http2(ctx, *rounds, bodies, "in clear text", b.speakers(), (*proxy).clear) }},
+		{*secure || *all, func() { b.secure(ctx, *rounds, bodies) }},
+		{*relay || *all, func() { b.relay(ctx, *rounds) }},
+		{*tokens || *all, func() { b.tokens(ctx, *rounds) }},
+		{*files || *all, func() { b.files(ctx, *rounds) }},
+		{*sessions || *all, func() { b.sessions(ctx, *rounds) }},
+		{*routes > 0 || *all, func() { b.routes(ctx, *rounds, cmp.Or(*routes, 10_000)) }},
 	}
 	candidates, special := b.proxies[1:], false
 	for _, m := range measurements {
-		if !m.asked {
-			continue
-		}
-		special = true
-		if err := m.run(); err != nil {
-			return err
+		if m.asked {
+			special = true
+			m.run()
 		}
 	}
-	if special && !*all {
-		return nil
+	if !special || *all {
+		b.proxied(ctx, *rounds, bodies, counts, candidates)
 	}
-	return b.proxied(ctx, *rounds, bodies, counts, candidates)
 }
-
-func numbers(list string) ([]int, error) {
+func numbers(list string) []int {
 	var all []int
 	for _, s := range strings.Split(list, ",") {
 		n, err := strconv.Atoi(s)
 		if err != nil || n <= 0 {
-			return nil, errors.New("not a list of numbers: " + list)
+			must.Failf("not a list of numbers: %s", list)
 		}
 		all = append(all, n)
 	}
-	return all, nil
+	return all
 }

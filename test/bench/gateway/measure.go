@@ -2,17 +2,16 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/holdfast/holdfast/test/bench/must"
 	"github.com/holdfast/holdfast/test/bench/result"
 )
 
@@ -32,33 +31,29 @@ type sample struct {
 }
 
 // proxied measures HTTP/1.1 to the backends.
-func (b *bench) proxied(ctx context.Context, rounds int, sizes, conns []int, candidates []*proxy) error {
+func (b *bench) proxied(ctx context.Context, rounds int, sizes, conns []int, candidates []*proxy) {
 	for _, size := range sizes {
 		for _, n := range conns {
 			what := fmt.Sprintf("%d bytes, %d connections", size, n)
-			err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(size), n) })
-			if err != nil {
-				return err
-			}
+			b.turns(what, rounds, candidates, func(p *proxy) sample { return b.wrk(ctx, p, p.url(size), n) })
 		}
 	}
-	return nil
 }
 
 // turns measures the candidates in alternation, and prints their medians and ratios to the first.
-func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func(*proxy) (sample, error)) error {
+func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func(*proxy) sample) {
 	all := make([][]sample, len(candidates))
 	for range rounds {
 		for i, p := range candidates {
-			r, err := measure(p)
-			if err != nil {
-				return fmt.Errorf("measure %s: %w", p.name, err)
+			var r sample
+			if err := must.Try(func() { r = measure(p) }); err != nil {
+				must.Failf("measure %s: %w", p.name, err)
 			}
 			all[i] = append(all[i], r)
 		}
 	}
 	first := candidates[0].name
-	fmt.Printf("\n%s; median of %d rounds of %v, at a load of %s\n\n", what, rounds, b.length, load())
+	fmt.Printf("\n%s; median of %d rounds of %v, at a load of %s\n\n", what, rounds, b.length, result.LoadAverage())
 	fmt.Printf("| | CPU s/100k | ÷ %s | per second | ÷ %s | p50, p99 | RSS MB |\n|---|---|---|---|---|---|---|\n", first, first)
 	base := median(all[0])
 	for i, p := range candidates {
@@ -74,39 +69,20 @@ func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func
 		fmt.Printf("| %s | %.2f | %.2f | %.0f | %.2f | %s | %.1f |\n",
 			p.name, m.cpu, m.cpu/base.cpu, m.rate, m.rate/base.rate, latency, float64(m.rss)/1e6)
 	}
-	return nil
-}
-
-// load returns the one-minute load average.
-func load() string {
-	data, err := os.ReadFile("/proc/loadavg")
-	if err != nil {
-		return "unknown"
-	}
-	first, _, _ := strings.Cut(string(data), " ")
-	return first
 }
 
 func median(all []sample) sample {
-	pick := func(key func(sample) float64) float64 {
-		v := make([]float64, len(all))
-		for i, r := range all {
-			v[i] = key(r)
-		}
-		slices.Sort(v)
-		return v[len(v)/2]
-	}
 	return sample{
-		cpu:  pick(func(r sample) float64 { return r.cpu }),
-		rate: pick(func(r sample) float64 { return r.rate }),
-		p50:  time.Duration(pick(func(r sample) float64 { return float64(r.p50) })),
-		p99:  time.Duration(pick(func(r sample) float64 { return float64(r.p99) })),
-		rss:  int64(pick(func(r sample) float64 { return float64(r.rss) })),
+		cpu:  result.Median(all, func(r sample) float64 { return r.cpu }),
+		rate: result.Median(all, func(r sample) float64 { return r.rate }),
+		p50:  result.Median(all, func(r sample) time.Duration { return r.p50 }),
+		p99:  result.Median(all, func(r sample) time.Duration { return r.p99 }),
+		rss:  result.Median(all, func(r sample) int64 { return r.rss }),
 	}
 }
 
 // wrk runs wrk against url, adding the header lines to each request.
-func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header ...string) (sample, error) {
+func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header ...string) sample {
 	argv := []string{"-c", loadCPU, "wrk", "--latency", "-t1", "-c" + strconv.Itoa(conns), fmt.Sprintf("-d%ds", int(b.length.Seconds()))}
 	if p.script != "" {
 		argv = append(argv, "-s", p.script)
@@ -114,10 +90,10 @@ func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header
 	for _, h := range header {
 		argv = append(argv, "-H", h)
 	}
-	return b.used(p, func() (sample, int, error) {
+	return b.used(p, func() (sample, int) {
 		out, err := exec.CommandContext(ctx, "taskset", append(argv, url)...).CombinedOutput()
 		if err != nil {
-			return sample{}, 0, fmt.Errorf("run wrk: %w: %s", err, out)
+			must.Failf("run wrk: %w: %s", err, out)
 		}
 		return parseWrk(string(out))
 	})
@@ -125,21 +101,15 @@ func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header
 
 // used runs load and adds the candidate's resource usage to its result. load also returns the
 // number of operations.
-func (b *bench) used(p *proxy, load func() (sample, int, error)) (sample, error) {
-	before, _, err := usage(p.cmd.Process.Pid)
-	if err != nil {
-		return sample{}, err
-	}
-	r, done, err := load()
-	if err != nil {
-		return sample{}, err
-	}
+func (b *bench) used(p *proxy, load func() (sample, int)) sample {
+	before, _ := usage(p.cmd.Process.Pid)
+	r, done := load()
 	if done == 0 {
-		return sample{}, errors.New("nothing was answered: -seconds is too short for this machine")
+		must.Failf("nothing was answered: -seconds is too short for this machine")
 	}
-	after, rss, err := usage(p.cmd.Process.Pid)
+	after, rss := usage(p.cmd.Process.Pid)
 	r.cpu, r.rss = (after-before).Seconds()/float64(done)*1e5, rss
-	return r, err
+	return r
 }
 
 var (
@@ -149,30 +119,27 @@ var (
 	wrk99       = regexp.MustCompile(`\s99%\s+([\d.]+\w+)`)
 )
 
-func parseWrk(out string) (r sample, requests int, err error) {
+func parseWrk(out string) (r sample, requests int) {
 	if strings.Contains(out, "Non-2xx") || strings.Contains(out, "Socket errors") {
-		return r, 0, errors.New("requests failed: " + out)
+		must.Failf("requests failed: %s", out)
 	}
 	field := func(re *regexp.Regexp) string {
-		if m := re.FindStringSubmatch(out); m != nil {
-			return m[1]
+		m := re.FindStringSubmatch(out)
+		if m == nil {
+			must.Failf("no %s in wrk's output: %s", re, out)
 		}
-		err = errors.Join(err, fmt.Errorf("no %s in wrk's output: %s", re, out))
-		return "0"
+		return m[1]
 	}
 	requests, _ = strconv.Atoi(field(wrkRequests))
 	r.rate, _ = strconv.ParseFloat(field(wrkRate), 64)
 	r.p50, _ = time.ParseDuration(field(wrk50))
 	r.p99, _ = time.ParseDuration(field(wrk99))
-	return r, requests, err
+	return r, requests
 }
 
 // usage returns the CPU time and resident memory of a process and its children.
-func usage(pid int) (cpu time.Duration, rss int64, err error) {
-	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-	if err != nil {
-		return 0, 0, err
-	}
+func usage(pid int) (cpu time.Duration, rss int64) {
+	data := must.Get(os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid)))
 	pages, _ := strconv.ParseInt(strings.Fields(string(data))[1], 10, 64)
 	rss = pages * int64(os.Getpagesize())
 	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
@@ -184,12 +151,9 @@ func usage(pid int) (cpu time.Duration, rss int64, err error) {
 		list, _ := os.ReadFile(task + "/children")
 		for _, child := range strings.Fields(string(list)) {
 			n, _ := strconv.Atoi(child)
-			more, moreRSS, err := usage(n)
-			if err != nil {
-				return 0, 0, err
-			}
+			more, moreRSS := usage(n)
 			cpu, rss = cpu+more, rss+moreRSS
 		}
 	}
-	return cpu, rss, nil
+	return cpu, rss
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 const (
@@ -54,63 +56,45 @@ func backends() []string {
 }
 
 // start starts the backend and all candidates.
-func (b *bench) start(ctx context.Context, engines []string, sizes []int) error {
-	if err := b.certify(); err != nil {
-		return err
-	}
-	if err := b.backend(ctx, sizes); err != nil {
-		return err
-	}
-	if err := serveSockets(ctx); err != nil {
-		return err
-	}
-	if err := b.nginx(ctx); err != nil {
-		return err
-	}
-	if err := b.haproxy(ctx); err != nil {
-		return err
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
+func (b *bench) start(ctx context.Context, engines []string, sizes []int) {
+	b.certify()
+	b.backend(ctx, sizes)
+	serveSockets(ctx)
+	b.nginx(ctx)
+	b.haproxy(ctx)
 	for i, engine := range engines {
-		port := 18100 + i
-		if _, err := b.launch(ctx, "holdfast "+engine, port, proxyCPU, self, "serve", engine, fmt.Sprint(port)); err != nil {
-			return err
-		}
+		b.gateway(ctx, "holdfast "+engine, engine, 18100+i)
 	}
-	return nil
 }
 
 // launch starts a candidate on a core and waits until it answers.
-func (b *bench) launch(ctx context.Context, name string, port int, cpu string, argv ...string) (*proxy, error) {
-	cmd, err := b.spawn(ctx, cpu, argv...)
-	if err != nil {
-		return nil, fmt.Errorf("start %s: %w", name, err)
-	}
-	p := &proxy{name: name, port: port, cmd: cmd}
+func (b *bench) launch(ctx context.Context, name string, port int, cpu string, argv ...string) *proxy {
+	p := &proxy{name: name, port: port, cmd: b.spawn(ctx, cpu, argv...)}
 	b.proxies = append(b.proxies, p)
-	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		resp, err := http.Get(p.url(200))
-		if err == nil {
+	for end := time.Now().Add(20 * time.Second); ; time.Sleep(20 * time.Millisecond) {
+		if resp, err := http.Get(p.url(200)); err == nil {
 			resp.Body.Close()
-			return p, nil
+			return p
+		}
+		if time.Now().After(end) {
+			must.Failf("start %s: it does not answer", name)
 		}
 	}
-	return nil, fmt.Errorf("start %s: it does not answer", name)
+}
+
+// gateway launches this program as a gateway. See serve for mode.
+func (b *bench) gateway(ctx context.Context, name, engine string, port int, mode ...string) *proxy {
+	return b.launch(ctx, name, port, proxyCPU, append([]string{must.Get(os.Executable()), "serve", engine, fmt.Sprint(port)}, mode...)...)
 }
 
 // spawn starts a program on a core.
-func (b *bench) spawn(ctx context.Context, cpu string, argv ...string) (*exec.Cmd, error) {
+func (b *bench) spawn(ctx context.Context, cpu string, argv ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "taskset", append([]string{"-c", cpu}, argv...)...)
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
+	must.Do(cmd.Start())
 	b.started = append(b.started, cmd)
-	return cmd, nil
+	return cmd
 }
 
 func (b *bench) stop() {
@@ -122,8 +106,9 @@ func (b *bench) stop() {
 
 func (b *bench) file(name string) string { return filepath.Join(b.dir, name) }
 
-func (b *bench) write(name, text string) (string, error) {
-	return b.file(name), os.WriteFile(b.file(name), []byte(text), 0o644)
+func (b *bench) write(name, text string) string {
+	must.Do(os.WriteFile(b.file(name), []byte(text), 0o644))
+	return b.file(name)
 }
 
 const nginxCommon = `
@@ -141,7 +126,7 @@ http {
 // backend starts one nginx that acts as four servers. It responds from memory because it shares a
 // core with the clients. If that core were the bottleneck, the benchmark would measure how the
 // proxies wait.
-func (b *bench) backend(ctx context.Context, sizes []int) error {
+func (b *bench) backend(ctx context.Context, sizes []int) {
 	const part = 1024
 	server := fmt.Sprintf("server { set $part %s; ", strings.Repeat("x", part)) // no text may be longer than 4 KB
 	for _, ip := range backends() {
@@ -151,18 +136,12 @@ func (b *bench) backend(ctx context.Context, sizes []int) error {
 		server += fmt.Sprintf("location = /%d { return 200 %s%s; } ", size, strings.Repeat("${part}", size/part), strings.Repeat("x", size%part))
 	}
 	server += "}"
-	if err := os.Chmod(b.dir, 0o755); err != nil {
-		return err
-	}
-	path, err := b.write("backend.conf", fmt.Sprintf(nginxCommon, b.dir, "backend", server))
-	if err != nil {
-		return err
-	}
-	_, err = b.launch(ctx, "backend", backendPort, loadCPU, "nginx", "-c", path)
-	return err
+	must.Do(os.Chmod(b.dir, 0o755))
+	path := b.write("backend.conf", fmt.Sprintf(nginxCommon, b.dir, "backend", server))
+	b.launch(ctx, "backend", backendPort, loadCPU, "nginx", "-c", path)
 }
 
-func (b *bench) nginx(ctx context.Context) error {
+func (b *bench) nginx(ctx context.Context) {
 	var servers strings.Builder
 	for _, ip := range backends() {
 		fmt.Fprintf(&servers, "server %s:%d; ", ip, backendPort)
@@ -179,18 +158,12 @@ func (b *bench) nginx(ctx context.Context) error {
 		proxy_pass http://u; proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $host;
 		proxy_set_header X-Forwarded-For $remote_addr; proxy_buffers 8 16k;
 	} }`, servers.String(), socketPort, b.file(certFile), b.file(keyFile))
-	path, err := b.write("nginx.conf", fmt.Sprintf(nginxCommon, b.dir, "nginx", conf))
-	if err != nil {
-		return err
-	}
-	p, err := b.launch(ctx, "nginx", 18090, proxyCPU, "nginx", "-c", path)
-	if err == nil {
-		p.h2, p.secure = 18092, 18095
-	}
-	return err
+	path := b.write("nginx.conf", fmt.Sprintf(nginxCommon, b.dir, "nginx", conf))
+	p := b.launch(ctx, "nginx", 18090, proxyCPU, "nginx", "-c", path)
+	p.h2, p.secure = 18092, 18095
 }
 
-func (b *bench) haproxy(ctx context.Context) error {
+func (b *bench) haproxy(ctx context.Context) {
 	conf := fmt.Sprintf(`global
 	maxconn 9000
 	nbthread 1
@@ -214,13 +187,7 @@ frontend f
 		ws += fmt.Sprintf("\tserver s%d %s:%d\n", i, ip, socketPort)
 		u += fmt.Sprintf("\tserver s%d %s:%d pool-max-conn 1024\n", i, ip, backendPort)
 	}
-	path, err := b.write("haproxy.cfg", conf+ws+u)
-	if err != nil {
-		return err
-	}
-	p, err := b.launch(ctx, "haproxy", 18091, proxyCPU, "haproxy", "-db", "-f", path)
-	if err == nil {
-		p.h2, p.secure = 18093, 18096
-	}
-	return err
+	path := b.write("haproxy.cfg", conf+ws+u)
+	p := b.launch(ctx, "haproxy", 18091, proxyCPU, "haproxy", "-db", "-f", path)
+	p.h2, p.secure = 18093, 18096
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/pkg/holdfast"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // echoPort is where the backends of relayed TCP and UDP listen.
@@ -38,26 +39,12 @@ var relays = []struct {
 }
 
 // relay measures TCP and UDP relays.
-func (b *bench) relay(ctx context.Context, rounds int) error {
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	if _, err := b.spawn(ctx, loadCPU, self, "echo"); err != nil {
-		return err
-	}
-	nginx, err := b.streamer(ctx)
-	if err != nil {
-		return err
-	}
-	haproxy, err := b.tcpHAProxy(ctx)
-	if err != nil {
-		return err
-	}
-	own, err := b.launch(ctx, "holdfast", 18160, proxyCPU, self, "serve", "loops", "18160", "relay", "18161", "18162")
-	if err != nil {
-		return err
-	}
+func (b *bench) relay(ctx context.Context, rounds int) {
+	self := must.Get(os.Executable())
+	b.spawn(ctx, loadCPU, self, "echo")
+	nginx := b.streamer(ctx)
+	haproxy := b.tcpHAProxy(ctx)
+	own := b.gateway(ctx, "holdfast", "loops", 18160, "relay", "18161", "18162")
 	own.tcp, own.udp = 18161, 18162
 	for _, r := range relays {
 		candidates := []*proxy{nginx, haproxy, own}
@@ -68,24 +55,20 @@ func (b *bench) relay(ctx context.Context, rounds int) error {
 		if r.window > 1 {
 			what += fmt.Sprintf(", %d at a time each", r.window)
 		}
-		err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) {
+		b.turns(what, rounds, candidates, func(p *proxy) sample {
 			port := p.tcp
 			if r.network == "udp" {
 				port = p.udp
 			}
-			return b.used(p, func() (sample, int, error) {
+			return b.used(p, func() (sample, int) {
 				return b.messages(ctx, self, r.network, port, r.conns, r.ask, r.answer, r.window)
 			})
 		})
-		if err != nil {
-			return err
-		}
 	}
-	return nil
 }
 
 // streamer is nginx as a relay.
-func (b *bench) streamer(ctx context.Context) (*proxy, error) {
+func (b *bench) streamer(ctx context.Context) *proxy {
 	servers := ""
 	for _, ip := range backends() {
 		servers += fmt.Sprintf("server %s:%d; ", ip, echoPort)
@@ -98,18 +81,12 @@ stream {
 	server { listen 127.0.0.1:18152 udp; proxy_pass u; proxy_timeout 60s; }
 }
 `, servers)
-	path, err := b.write("stream.conf", conf)
-	if err != nil {
-		return nil, err
-	}
-	p, err := b.launch(ctx, "nginx", 18150, proxyCPU, "nginx", "-c", path)
-	if err == nil {
-		p.tcp, p.udp = 18151, 18152
-	}
-	return p, err
+	p := b.launch(ctx, "nginx", 18150, proxyCPU, "nginx", "-c", b.write("stream.conf", conf))
+	p.tcp, p.udp = 18151, 18152
+	return p
 }
 
-func (b *bench) tcpHAProxy(ctx context.Context) (*proxy, error) {
+func (b *bench) tcpHAProxy(ctx context.Context) *proxy {
 	conf := `global
 	maxconn 4000
 	nbthread 1
@@ -133,30 +110,22 @@ backend u
 	for i, ip := range backends() {
 		conf += fmt.Sprintf("\tserver s%d %s:%d\n", i, ip, echoPort)
 	}
-	path, err := b.write("relay.cfg", conf)
-	if err != nil {
-		return nil, err
-	}
-	p, err := b.launch(ctx, "haproxy", 18155, proxyCPU, "haproxy", "-db", "-f", path)
-	if err == nil {
-		p.tcp = 18156
-	}
-	return p, err
+	path := b.write("relay.cfg", conf)
+	p := b.launch(ctx, "haproxy", 18155, proxyCPU, "haproxy", "-db", "-f", path)
+	p.tcp = 18156
+	return p
 }
 
 // seedRelay publishes the echo's ports at ports, of TCP and of UDP.
-func seedRelay(tx *store.Tx, ports []string) error {
+func seedRelay(tx *store.Tx, ports []string) {
 	var spec holdfast.Spec
 	for i, protocol := range []string{"tcp", "udp"} {
-		port, err := strconv.ParseUint(ports[i], 10, 16)
-		if err != nil {
-			return err
-		}
+		port := must.Get(strconv.ParseUint(ports[i], 10, 16))
 		spec.Ports = append(spec.Ports, holdfast.Port{
 			Protocol: protocol, Published: uint16(port), Target: echoPort, Mode: "ingress", HostIP: "127.0.0.1",
 		})
 	}
-	return seed(tx, spec)
+	seed(tx, spec)
 }
 
 // told is the load generator's report.
@@ -167,40 +136,29 @@ type told struct {
 }
 
 // messages runs the load generator in a separate process.
-func (b *bench) messages(ctx context.Context, self, network string, port int, numbers ...int) (r sample, done int, err error) {
+func (b *bench) messages(ctx context.Context, self, network string, port int, numbers ...int) (r sample, done int) {
 	argv := []string{"-c", loadCPU, self, "messages", network, strconv.Itoa(port), b.length.String()}
 	for _, n := range numbers {
 		argv = append(argv, strconv.Itoa(n))
 	}
 	out, err := exec.CommandContext(ctx, "taskset", argv...).Output()
-	if err != nil {
-		var failed *exec.ExitError
-		if errors.As(err, &failed) {
-			err = fmt.Errorf("%w: %s", err, failed.Stderr)
-		}
-		return r, 0, fmt.Errorf("exchange messages: %w", err)
+	if failed, ok := errors.AsType[*exec.ExitError](err); ok {
+		must.Failf("exchange messages: %w: %s", err, failed.Stderr)
 	}
+	must.Do(err)
 	var t told
 	if err := json.Unmarshal(out, &t); err != nil {
-		return r, 0, fmt.Errorf("exchange messages: %w: %s", err, out)
+		must.Failf("exchange messages: %w: %s", err, out)
 	}
-	if t.Messages == 0 {
-		return r, 0, errors.New("exchange messages: none was answered")
-	}
-	return sample{rate: float64(t.Messages) / t.Took.Seconds(), p99: t.P99}, t.Messages, nil
+	return sample{rate: float64(t.Messages) / t.Took.Seconds(), p99: t.P99}, t.Messages
 }
 
 // exchange is the load generator. It takes the arguments of messages.
-func exchange(args []string) error {
-	length, err := time.ParseDuration(args[2])
-	if err != nil {
-		return err
-	}
+func exchange(args []string) {
+	length := must.Get(time.ParseDuration(args[2]))
 	var n [4]int
 	for i := range n {
-		if n[i], err = strconv.Atoi(args[3+i]); err != nil {
-			return err
-		}
+		n[i] = must.Get(strconv.Atoi(args[3+i]))
 	}
 	conns, ask, answer, window := n[0], n[1], n[2], n[3]
 	var mu sync.Mutex
@@ -218,14 +176,12 @@ func exchange(args []string) error {
 		})
 	}
 	all.Wait()
-	if failed != nil {
-		return failed
-	}
+	must.Do(failed)
 	t := told{Messages: len(times), Took: time.Since(began)}
 	if slices.Sort(times); len(times) > 0 {
 		t.P99 = times[len(times)*99/100]
 	}
-	return json.NewEncoder(os.Stdout).Encode(t)
+	must.Do(json.NewEncoder(os.Stdout).Encode(t))
 }
 
 // converse runs one client and returns each message's latency.
@@ -264,13 +220,10 @@ func converse(network, at string, ask, answer, window int, end time.Time) ([]tim
 }
 
 // serveEcho answers messages until ctx ends.
-func serveEcho(ctx context.Context) error {
+func serveEcho(ctx context.Context) {
 	for _, ip := range backends() {
 		at := fmt.Sprintf("%s:%d", ip, echoPort)
-		l, err := net.Listen("tcp", at)
-		if err != nil {
-			return err
-		}
+		l := must.Get(net.Listen("tcp", at))
 		go func() {
 			for {
 				c, err := l.Accept()
@@ -280,10 +233,7 @@ func serveEcho(ctx context.Context) error {
 				go answerMessages(c)
 			}
 		}()
-		u, err := net.ListenPacket("udp", at)
-		if err != nil {
-			return err
-		}
+		u := must.Get(net.ListenPacket("udp", at))
 		_ = u.(*net.UDPConn).SetReadBuffer(4 << 20) // as much as the system allows
 		go func() {
 			buf := make([]byte, 64<<10)
@@ -297,7 +247,6 @@ func serveEcho(ctx context.Context) error {
 		}()
 	}
 	<-ctx.Done()
-	return nil
 }
 
 func answerMessages(c net.Conn) {

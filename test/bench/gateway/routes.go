@@ -3,23 +3,17 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/pkg/holdfast"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // routes measures the per-request cost of n routes, compared with the few that other measurements
 // use.
-func (b *bench) routes(ctx context.Context, rounds, n int) error {
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
+func (b *bench) routes(ctx context.Context, rounds, n int) {
 	name := fmt.Sprintf("%d routes", n)
-	if _, err := b.launch(ctx, name, 18120, proxyCPU, self, "serve", "loops", "18120", "routes", fmt.Sprint(n)); err != nil {
-		return err
-	}
+	b.gateway(ctx, name, "loops", 18120, "routes", fmt.Sprint(n))
 	var few *proxy
 	for _, p := range b.proxies {
 		if p.name == "holdfast loops" {
@@ -27,14 +21,14 @@ func (b *bench) routes(ctx context.Context, rounds, n int) error {
 		}
 	}
 	if few == nil {
-		return fmt.Errorf("measure routes: -engines has no loops")
+		must.Failf("measure routes: -engines has no loops")
 	}
-	return b.turns("cost of routes, 200 bytes, 64 connections; ratios to the first", rounds,
-		[]*proxy{few, b.proxies[len(b.proxies)-1]}, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(200), 64) })
+	b.turns("cost of routes, 200 bytes, 64 connections; ratios to the first", rounds,
+		[]*proxy{few, b.proxies[len(b.proxies)-1]}, func(p *proxy) sample { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
 // seedRoutes adds n routes that match no request.
-func seedRoutes(tx *store.Tx, n int) error {
+func seedRoutes(tx *store.Tx, n int) {
 	spec := holdfast.Spec{Name: "many", Mode: holdfast.Replicated, Replicas: 1}
 	for i := range n {
 		r := holdfast.Route{Host: fmt.Sprintf("host-%d.test", i/10), PathPrefix: fmt.Sprintf("/path-%d", i%10), Port: backendPort}
@@ -45,5 +39,4 @@ func seedRoutes(tx *store.Tx, n int) error {
 	}
 	tx.Put(&holdfast.Service{App: "bench", Name: "many", Release: 1})
 	tx.Put(&holdfast.Release{App: "bench", Service: "many", Number: 1, Spec: spec})
-	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
 	"github.com/holdfast/holdfast/pkg/holdfast"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // serve runs the gateway in its own process, with one event loop and with routing, balancing over
@@ -27,12 +28,9 @@ import (
 //	secure PORT KEY       also serve HTTPS; KEY is the file of the key that encrypts certificates
 //	relay TCP UDP         published ports for the echo server
 //	tokens KEYS           routes that require a token signed by the key set in file KEYS
-func serve(ctx context.Context, args []string) error {
+func serve(ctx context.Context, args []string) {
 	engine, port := args[0], args[1]
-	st, err := store.Open(context.WithoutCancel(ctx), mem.New())
-	if err != nil {
-		return err
-	}
+	st := must.Get(store.Open(context.WithoutCancel(ctx), mem.New()))
 	cfg := gateway.Config{
 		State: st, NodeID: "n1", Listen: []string{"127.0.0.1:" + port}, Engine: engine, Loops: 1,
 		Metrics: prometheus.NewRegistry(), Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
@@ -41,56 +39,41 @@ func serve(ctx context.Context, args []string) error {
 	if len(args) > 3 {
 		mode, arg = args[2], args[3]
 	}
-	err = st.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
+	must.Do(st.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
 		switch mode {
 		case "":
-			return seed(tx, holdfast.Spec{})
+			seed(tx, holdfast.Spec{})
 		case "site":
 			cfg.Sites = arg
-			return seedSite(tx)
+			seedSite(tx)
 		case "owned", "sticky":
 			cfg.SessionStore = arg
-			return seedSessions(tx, mode)
+			seedSessions(tx, mode)
 		case "secure":
 			cfg.TLS = gateway.TLS{Listen: []string{"127.0.0.1:" + arg}, KeyFile: args[4]}
-			return seed(tx, holdfast.Spec{Routes: []holdfast.Route{{Host: "localhost", Port: backendPort, TLS: &holdfast.TLS{From: holdfast.CertLocal}}}})
+			seed(tx, holdfast.Spec{Routes: []holdfast.Route{{Host: "localhost", Port: backendPort, TLS: &holdfast.TLS{From: holdfast.CertLocal}}}})
 		case "relay":
-			return seedRelay(tx, args[3:])
+			seedRelay(tx, args[3:])
 		case "tokens":
-			return seedTokens(tx, arg)
+			seedTokens(tx, arg)
+		case "routes":
+			seed(tx, holdfast.Spec{})
+			seedRoutes(tx, must.Get(strconv.Atoi(arg)))
 		}
-		n, err := strconv.Atoi(arg)
-		if err != nil {
-			return err
-		}
-		if err := seed(tx, holdfast.Spec{}); err != nil {
-			return err
-		}
-		return seedRoutes(tx, n)
-	})
-	if err != nil {
-		return err
-	}
-	gw, err := gateway.New(cfg)
-	if err != nil {
-		return err
-	}
+		return nil
+	}))
+	gw := must.Get(gateway.New(cfg))
 	if path := os.Getenv("CPUPROFILE"); path != "" {
-		f, err := os.Create(path + "." + engine)
-		if err != nil {
-			return err
-		}
+		f := must.Get(os.Create(path + "." + engine))
 		defer f.Close()
-		if err := pprof.StartCPUProfile(f); err != nil {
-			return err
-		}
+		must.Do(pprof.StartCPUProfile(f))
 		defer pprof.StopCPUProfile()
 	}
-	return gw.Run(ctx)
+	must.Do(gw.Run(ctx))
 }
 
 // seed creates four replicas, a catch-all route, and the additions in more.
-func seed(tx *store.Tx, more holdfast.Spec) error {
+func seed(tx *store.Tx, more holdfast.Spec) {
 	more.Name, more.Mode, more.Replicas = "web", holdfast.Replicated, 4
 	more.Routes = append(more.Routes, holdfast.Route{Port: backendPort}, holdfast.Route{PathPrefix: "/ws", Port: socketPort})
 	tx.Put(&holdfast.Service{App: "bench", Name: "web", Release: 1})
@@ -103,5 +86,4 @@ func seed(tx *store.Tx, more holdfast.Spec) error {
 		})
 		tx.Put(&holdfast.Status{ID: id, Node: "n1", State: holdfast.Running, Ready: true})
 	}
-	return nil
 }

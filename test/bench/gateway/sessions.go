@@ -2,52 +2,30 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"time"
 
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/pkg/holdfast"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // sessions measures the cost of routing owned and sticky sessions, compared with stateless
 // requests, on both the event loop and net/http engines.
-func (b *bench) sessions(ctx context.Context, rounds int) error {
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	kept, err := session.New(session.Config{Loops: 1})
-	if err != nil {
-		return err
-	}
+func (b *bench) sessions(ctx context.Context, rounds int) {
+	kept := must.Get(session.New(session.Config{Loops: 1}))
 	defer kept.Close()
-	if err := kept.Open(session.Service{Name: "bench/web", Passwords: []string{benchSecret}}, nil); err != nil {
-		return err
-	}
-	at, err := kept.Listen(ctx, "127.0.0.1:0")
-	if err != nil {
-		return err
-	}
-	script, err := b.write("sessions.lua", manySessions)
-	if err != nil {
-		return err
-	}
+	must.Do(kept.Open(session.Service{Name: "bench/web", Passwords: []string{benchSecret}}, nil))
+	at := must.Get(kept.Listen(ctx, "127.0.0.1:0"))
+	script := b.write("sessions.lua", manySessions)
 	before := len(b.proxies)
 	for i, c := range [][]string{
 		{"loops", "loops"}, {"owned", "loops", "owned", at.String()}, {"sticky", "loops", "sticky", at.String()}, {"std", "std"},
 	} {
-		port := fmt.Sprint(18130 + i)
-		args := append([]string{self, "serve", c[1], port}, c[2:]...)
-		p, err := b.launch(ctx, c[0], 18130+i, proxyCPU, args...)
-		if err != nil {
-			return err
-		}
-		p.script = script
+		b.gateway(ctx, c[0], c[1], 18130+i, c[2:]...).script = script
 	}
-	return b.turns("10,000 sessions, 200 bytes, 64 connections; ratios to the loops without", rounds, b.proxies[before:],
-		func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(200), 64) })
+	b.turns("10,000 sessions, 200 bytes, 64 connections; ratios to the loops without", rounds, b.proxies[before:],
+		func(p *proxy) sample { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
 // manySessions is a wrk script that cycles through the sessions.
@@ -64,12 +42,9 @@ end
 const benchSecret = "bench"
 
 // seedSessions enables sessions for the service, keyed by a header.
-func seedSessions(tx *store.Tx, mode string) error {
-	if err := seed(tx, holdfast.Spec{Sessions: &holdfast.Sessions{
+func seedSessions(tx *store.Tx, mode string) {
+	seed(tx, holdfast.Spec{Sessions: &holdfast.Sessions{
 		Mode: holdfast.SessionMode(mode), By: holdfast.SessionName{Header: "X-Session"}, TTL: holdfast.Duration(time.Hour),
-	}}); err != nil {
-		return err
-	}
+	}})
 	tx.Put(&holdfast.Keyspace{App: "bench", Service: "web", ID: "bench", Password: benchSecret})
-	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 	"strings"
+
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // socketPort is where the backend for WebSockets listens; requests below /ws go there.
@@ -17,77 +19,46 @@ const upgradeRequest = "GET /ws HTTP/1.1\r\nHost: bench\r\nConnection: Upgrade\r
 	"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
 
 // sockets measures how much resident memory an idle WebSocket costs each candidate.
-func (b *bench) sockets(ctx context.Context, n int) error {
+func (b *bench) sockets(ctx context.Context, n int) {
 	fmt.Printf("\n%d idle WebSockets\n%-16s %12s\n", n, "", "bytes each")
 	for _, p := range b.proxies[1:] {
-		each, err := idleSockets(ctx, p, n)
-		if err != nil {
-			return fmt.Errorf("open sockets through %s: %w", p.name, err)
+		if err := must.Try(func() { fmt.Printf("%-16s %12d\n", p.name, idleSockets(ctx, p, n)) }); err != nil {
+			must.Failf("open sockets through %s: %w", p.name, err)
 		}
-		fmt.Printf("%-16s %12d\n", p.name, each)
 	}
-	return nil
 }
 
-func idleSockets(ctx context.Context, p *proxy, n int) (int64, error) {
-	var conns []net.Conn
-	defer func() {
-		for _, c := range conns {
-			c.Close()
-		}
-	}()
+func idleSockets(ctx context.Context, p *proxy, n int) int64 {
 	var before int64
 	for i := range n + 100 {
 		if i == 100 { // the first connections allocate shared state
-			var err error
-			if _, before, err = usage(p.cmd.Process.Pid); err != nil {
-				return 0, err
-			}
+			_, before = usage(p.cmd.Process.Pid)
 		}
-		c, err := openSocket(ctx, p.port)
-		if err != nil {
-			return 0, fmt.Errorf("socket %d: %w", i, err)
-		}
-		conns = append(conns, c)
+		c := must.Get(new(net.Dialer).DialContext(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", p.port)))
+		defer c.Close()
+		upgrade(c)
 	}
-	_, after, err := usage(p.cmd.Process.Pid)
-	return (after - before) / int64(n), err
+	_, after := usage(p.cmd.Process.Pid)
+	return (after - before) / int64(n)
 }
 
-func openSocket(ctx context.Context, port int) (net.Conn, error) {
-	var d net.Dialer
-	c, err := d.DialContext(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", port))
-	if err != nil {
-		return nil, err
-	}
-	if _, err := io.WriteString(c, upgradeRequest); err != nil {
-		return c, err
-	}
+// upgrade makes c a WebSocket, and checks that it echoes.
+func upgrade(c net.Conn) {
+	must.Get(io.WriteString(c, upgradeRequest))
 	br := bufio.NewReader(c)
 	resp, err := http.ReadResponse(br, nil) //nolint:bodyclose // the caller closes the connection
-	if err != nil {
-		return c, err
-	}
+	must.Do(err)
 	if resp.StatusCode != http.StatusSwitchingProtocols {
-		return c, fmt.Errorf("status %s", resp.Status)
+		must.Failf("status %s", resp.Status)
 	}
-	if _, err := io.WriteString(c, "hello"); err != nil {
-		return c, err
-	}
-	echo := make([]byte, 5)
-	if _, err := io.ReadFull(br, echo); err != nil {
-		return c, fmt.Errorf("read echo: %w", err)
-	}
-	return c, nil
+	must.Get(io.WriteString(c, "hello"))
+	must.Get(io.ReadFull(br, make([]byte, len("hello"))))
 }
 
 // serveSockets accepts upgrades on all backend addresses, and echoes, until ctx ends.
-func serveSockets(ctx context.Context) error {
+func serveSockets(ctx context.Context) {
 	for _, ip := range backends() {
-		l, err := net.Listen("tcp", fmt.Sprintf("%s:%d", ip, socketPort))
-		if err != nil {
-			return err
-		}
+		l := must.Get(net.Listen("tcp", fmt.Sprintf("%s:%d", ip, socketPort)))
 		context.AfterFunc(ctx, func() { l.Close() })
 		go func() {
 			for {
@@ -99,7 +70,6 @@ func serveSockets(ctx context.Context) error {
 			}
 		}()
 	}
-	return nil
 }
 
 func echo(c net.Conn) {

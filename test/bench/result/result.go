@@ -2,10 +2,13 @@
 package result
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math"
 	"os"
+	"slices"
+	"strings"
 )
 
 // Env names the file that Record appends to, one JSON object per line. `make run SUITE=bench` sets it.
@@ -43,4 +46,17 @@ func appendTo(path string, r Result) error {
 		return err
 	}
 	return f.Close()
+}
+
+// Median returns the median of one figure of the samples.
+func Median[S any, F cmp.Ordered](samples []S, figure func(S) F) F {
+	sorted := slices.SortedFunc(slices.Values(samples), func(a, b S) int { return cmp.Compare(figure(a), figure(b)) })
+	return figure(sorted[len(sorted)/2])
+}
+
+// LoadAverage returns the machine's load over the last minute.
+func LoadAverage() string {
+	text, _ := os.ReadFile("/proc/loadavg")
+	minute, _, _ := strings.Cut(string(text), " ")
+	return cmp.Or(minute, "unknown")
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/pkg/api"
+	"github.com/holdfast/holdfast/test/bench/must"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -26,9 +27,7 @@ services:
 func deployOurs(t netlab.TB, lab *netlab.Segment) (leader, follower *server) {
 	lab.StartAgents()
 	first, dir := lab.Nodes[0], t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "compose.yaml"), fmt.Appendf(nil, compose, netlab.Repository(t)), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must.Do(os.WriteFile(filepath.Join(dir, "compose.yaml"), fmt.Appendf(nil, compose, netlab.Repository(t)), 0o600))
 	first.Holdfast(dir, "up")
 	client := api.Dial(first.Socket())
 	defer client.Close()
@@ -41,16 +40,13 @@ func deployOurs(t netlab.TB, lab *netlab.Segment) (leader, follower *server) {
 		leads, err = client.Node(t.Context(), all[0].Leader)
 		return err
 	})
-	at, err := url.Parse(strings.TrimSpace(first.Output("sh", "-c", `grep -sahzoP '^REDIS_URL=\Kredis://default.*' /proc/*/environ | tr '\0' '\n' | head -1`)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	at := must.Get(url.Parse(strings.TrimSpace(first.Output("sh", "-c", `grep -sahzoP '^REDIS_URL=\Kredis://default.*' /proc/*/environ | tr '\0' '\n' | head -1`))))
 	password, _ := at.User.Password()
 	var pids []int
 	for _, n := range lab.Nodes {
 		pids = append(pids, n.Process("session-store"), n.Process("agent"))
 	}
-	shareCPU(t, pids)
+	shareCPU(pids)
 	on := func(i int) *server {
 		return &server{node: lab.Nodes[i%len(lab.Nodes)], host: at.Hostname(), port: at.Port(), password: password, pids: pids}
 	}
@@ -59,16 +55,11 @@ func deployOurs(t netlab.TB, lab *netlab.Segment) (leader, follower *server) {
 }
 
 // shareCPU moves processes to this program's CPU cgroup, where Redis and the clients run. The lab gives them 16 times the weight.
-func shareCPU(t netlab.TB, pids []int) {
-	own, err := os.ReadFile("/proc/self/cgroup")
-	if err != nil {
-		t.Fatal(err)
-	}
+func shareCPU(pids []int) {
+	own := must.Get(os.ReadFile("/proc/self/cgroup"))
 	m := regexp.MustCompile(`(?m)^\d+:(cpu|cpu,cpuacct|):(.*)$`).FindStringSubmatch(string(own)) // cgroup v2 comes last
 	for _, pid := range pids {
-		if err := os.WriteFile(filepath.Join("/sys/fs/cgroup", m[1], m[2], "cgroup.procs"), fmt.Append(nil, pid), 0); err != nil {
-			t.Fatal(err)
-		}
+		must.Do(os.WriteFile(filepath.Join("/sys/fs/cgroup", m[1], m[2], "cgroup.procs"), fmt.Append(nil, pid), 0))
 	}
 }
 

@@ -8,8 +8,8 @@ package main
 import (
 	"flag"
 	"fmt"
-	"slices"
 
+	"github.com/holdfast/holdfast/test/bench/must"
 	"github.com/holdfast/holdfast/test/bench/result"
 	"github.com/holdfast/holdfast/test/netlab"
 )
@@ -24,12 +24,13 @@ func main() {
 	serve := flag.String("serve", "", "be the server of a run (internal)")
 	flag.Parse()
 	netlab.Program("bench-session", func(t netlab.TB) {
-		var err error
-		if *serve != "" {
-			err = runServer(t.Context(), *serve)
-		} else {
-			err = run(t, *only, *requests, *sessions)
-		}
+		err := must.Try(func() {
+			if *serve != "" {
+				runServer(t.Context(), *serve)
+			} else {
+				run(t, *only, *requests, *sessions)
+			}
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,48 +53,37 @@ var comparisons = []comparison{
 	{name: "three nodes", flags: durable, part: 4, replica: true},
 }
 
-func run(t netlab.TB, only string, requests, sessions int) error {
+func run(t netlab.TB, only string, requests, sessions int) {
 	for _, c := range comparisons {
 		if only != "" && only != c.name || *targets && c.name == "memory" {
 			continue
 		}
-		if err := c.run(t, requests/c.part); err != nil {
-			return fmt.Errorf("%s: %w", c.name, err)
-		}
+		c.run(t, requests/c.part)
 	}
-	if only == "restart" {
-		return restart(sessions)
+	switch {
+	case only == "restart":
+		restart(sessions)
+	case !*targets && sessions != 0 && (only == "" || only == "sessions"):
+		memory(sessions)
 	}
-	if *targets || sessions == 0 || only != "" && only != "sessions" {
-		return nil
-	}
-	return memory(sessions)
 }
-
-func (c comparison) run(t netlab.TB, requests int) error {
+func (c comparison) run(t netlab.TB, requests int) {
 	if c.replica {
 		leader, follower := deployOurs(t, netlab.Cluster(t, 3))
 		local, remote := deployRedis(t, leader.node, follower.node, c.flags)
-		if err := c.compare(leader, local, requests); err != nil {
-			return err
-		}
+		c.compare(leader, local, requests)
 		c.name += ", clients at a follower"
-		return c.compare(follower, remote, requests)
+		c.compare(follower, remote, requests)
+		return
 	}
-	ours, err := startOurs(c.name, "")
-	if err != nil {
-		return err
-	}
+	ours := startOurs(c.name, "")
 	defer ours.stop()
-	theirs, err := startRedis(c.flags)
-	if err != nil {
-		return err
-	}
+	theirs := startRedis(c.flags)
 	defer theirs.stop()
-	return c.compare(ours, theirs, requests)
+	c.compare(ours, theirs, requests)
 }
 
-func (c comparison) compare(ours, theirs *server, requests int) error {
+func (c comparison) compare(ours, theirs *server, requests int) {
 	fmt.Printf("\n%s: holdfast against redis-server %v\n", c.name, c.flags)
 	fmt.Printf("%-22s %14s %14s %8s %12s %12s %8s %18s\n",
 		"", "CPU s/100k", "Redis", "ratio", "req/s", "Redis", "ratio", "p99 ms, Redis")
@@ -103,44 +93,32 @@ func (c comparison) compare(ours, theirs *server, requests int) error {
 				continue
 			}
 			for _, test := range []string{"set", "get"} {
-				load := func(s *server) (figures, error) { return s.load(test, requests, clients, pipeline) }
+				load := func(s *server) figures { return s.load(test, requests, clients, pipeline) }
 				name := fmt.Sprintf("%s c=%d P=%d", test, clients, pipeline)
 				if c.replica && test == "set" {
 					name += " WAIT 1"
-					load = func(s *server) (figures, error) { return s.loadWaiting(requests, clients, pipeline) }
+					load = func(s *server) figures { return s.loadWaiting(requests, clients, pipeline) }
 				}
-				if err := c.alternate(ours, theirs, name, load); err != nil {
-					return err
-				}
+				c.alternate(ours, theirs, name, load)
 			}
 		}
 	}
-	return nil
 }
 
 // rounds of each measurement; the two servers take turns, and the median counts.
 const rounds = 3
 
-func (c comparison) alternate(ours, theirs *server, name string, load func(*server) (figures, error)) error {
+func (c comparison) alternate(ours, theirs *server, name string, load func(*server) figures) {
 	var a, b []figures
 	for range rounds {
-		for _, s := range []struct {
-			*server
-			to *[]figures
-		}{{ours, &a}, {theirs, &b}} {
-			f, err := load(s.server)
-			if err != nil {
-				return err
-			}
-			*s.to = append(*s.to, f)
-		}
+		a = append(a, load(ours))
+		b = append(b, load(theirs))
 	}
 	x, y := median(a), median(b)
 	result.Record(c.name+": "+name, "requests/s", "holdfast", x.rate)
 	result.Record(c.name+": "+name, "requests/s", "redis", y.rate)
 	fmt.Printf("%-22s %14.3f %14.3f %8.2f %12.0f %12.0f %8.2f %10.2f %7.2f\n",
 		name, x.cpu, y.cpu, x.cpu/y.cpu, x.rate, y.rate, x.rate/y.rate, x.p99, y.p99)
-	return nil
 }
 
 // figures of one run.
@@ -151,17 +129,9 @@ type figures struct {
 }
 
 func median(all []figures) figures {
-	pick := func(of func(figures) float64) float64 {
-		var v []float64
-		for _, f := range all {
-			v = append(v, of(f))
-		}
-		slices.Sort(v)
-		return v[len(v)/2]
-	}
 	return figures{
-		pick(func(f figures) float64 { return f.cpu }),
-		pick(func(f figures) float64 { return f.rate }),
-		pick(func(f figures) float64 { return f.p99 }),
+		result.Median(all, func(f figures) float64 { return f.cpu }),
+		result.Median(all, func(f figures) float64 { return f.rate }),
+		result.Median(all, func(f figures) float64 { return f.p99 }),
 	}
 }

@@ -14,50 +14,32 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // memory fills both servers with connect-redis sessions and prints their memory use. It then
 // measures the session store's restart time from disk and its snapshot pauses.
-func memory(sessions int) error {
+func memory(sessions int) {
 	fmt.Printf("\n%d sessions of 500 bytes that expire\n", sessions)
-	ours, err := startOurs("memory", "")
-	if err != nil {
-		return err
-	}
+	ours := startOurs("memory", "")
 	defer ours.stop()
-	theirs, err := startRedis([]string{"--appendonly", "no"})
-	if err != nil {
-		return err
-	}
+	theirs := startRedis([]string{"--appendonly", "no"})
 	defer theirs.stop()
 	var perSession [2]float64
 	for i, s := range []*server{ours, theirs} {
-		before, err := s.resident()
-		if err != nil {
-			return err
-		}
-		if err := s.fill(sessions); err != nil {
-			return err
-		}
-		after, err := s.resident()
-		if err != nil {
-			return err
-		}
+		before := s.resident()
+		s.fill(sessions)
+		after := s.resident()
 		perSession[i] = float64(after-before) / float64(sessions)
 	}
 	fmt.Printf("resident memory per session: holdfast %.0f bytes, Redis %.0f, ratio %.2f\n",
 		perSession[0], perSession[1], perSession[0]/perSession[1])
-	if err := restart(sessions); err != nil {
-		return err
-	}
-	return pause(sessions)
+	restart(sessions)
+	pause(sessions)
 }
 
-func (s *server) fill(sessions int) error {
-	c, err := net.Dial("tcp", "127.0.0.1:"+s.port)
-	if err != nil {
-		return err
-	}
+func (s *server) fill(sessions int) {
+	c := must.Get(net.Dial("tcp", "127.0.0.1:"+s.port))
 	defer c.Close()
 	replies := make(chan error, 1)
 	want := sessions
@@ -84,63 +66,43 @@ func (s *server) fill(sessions int) error {
 	for i := range sessions {
 		fmt.Fprintf(out, "*5\r\n$3\r\nSET\r\n$37\r\nsess:%032d\r\n$500\r\n%s\r\n$2\r\nEX\r\n$5\r\n86400\r\n", i, value)
 	}
-	if err := out.Flush(); err != nil {
-		return err
-	}
-	return <-replies
+	must.Do(out.Flush())
+	must.Do(<-replies)
 }
 
-func restart(sessions int) error {
-	s, err := startOurs("disk", "")
-	if err != nil {
-		return err
-	}
+func restart(sessions int) {
+	s := startOurs("disk", "")
 	defer s.stop()
-	if err := s.fill(sessions); err != nil {
-		return err
-	}
+	s.fill(sessions)
 	s.end()
 	began := time.Now()
-	again, err := startOurs("disk", s.dir)
-	if err != nil {
-		return err
-	}
+	again := startOurs("disk", s.dir)
 	defer again.end()
-	keys, err := again.size()
-	if err != nil {
-		return err
-	}
+	keys := again.size()
 	took := time.Since(began)
-	busy, err := again.cpu()
-	if err != nil {
-		return err
-	}
+	busy := again.cpu()
 	fmt.Printf("killed and back from the disk: %.1f s (%.1f s of processor time), with %d of %d sessions\n",
 		took.Seconds(), busy.Seconds(), keys, sessions)
-	return nil
 }
 
 // size asks for the number of keys until the server answers.
-func (s *server) size() (keys int, err error) {
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		var c net.Conn
-		if c, err = net.Dial("tcp", "127.0.0.1:"+s.port); err != nil {
-			continue
-		}
-		fmt.Fprintf(c, "AUTH %s\r\nDBSIZE\r\n", s.password)
-		var status string
-		_, err = fmt.Fscanf(c, "%s\r\n:%d\r\n", &status, &keys)
-		c.Close()
+func (s *server) size() (keys int) {
+	for deadline := time.Now().Add(time.Minute); ; {
+		c, err := net.Dial("tcp", "127.0.0.1:"+s.port)
 		if err == nil {
-			return keys, nil
+			fmt.Fprintf(c, "AUTH %s\r\nDBSIZE\r\n", s.password)
+			_, err = fmt.Fscanf(c, "%s\r\n:%d\r\n", new(string), &keys)
+			c.Close()
+		}
+		if err == nil || time.Now().After(deadline) {
+			return must.Get(keys, err)
 		}
 	}
-	return 0, err
 }
 
 // pause snapshots a keyspace under writes, and prints the longest lock hold and the slowest
 // command. It reports both wall time and CPU time, which machine load does not inflate.
-func pause(sessions int) error {
+func pause(sessions int) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	s := keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{})
@@ -155,16 +117,13 @@ func pause(sessions int) error {
 		set(i)
 	}
 	runtime.GC()
-	snap, err := s.Begin()
-	if err != nil {
-		return err
-	}
+	snap := must.Get(s.Begin())
 	var part []byte
 	var hold, write longest
 	for end := error(nil); end == nil; {
 		hold.of(func() { part, end = snap.Next(part[:0]) })
 		if end != nil && !errors.Is(end, io.EOF) {
-			return end
+			must.Do(end)
 		}
 		for range 20 {
 			write.of(func() {
@@ -175,7 +134,6 @@ func pause(sessions int) error {
 		}
 	}
 	fmt.Printf("snapshot: %.2f s in %d parts; the longest hold of the lock %s, the longest write %s\n", hold.all.Seconds(), hold.n, hold, write)
-	return nil
 }
 
 // longest is the longest of some calls.
@@ -201,8 +159,6 @@ func (l longest) String() string {
 // threadTime returns this thread's CPU time.
 func threadTime() time.Duration {
 	var t unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t); err != nil {
-		panic(err)
-	}
+	must.Do(unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t))
 	return time.Duration(t.Nano())
 }

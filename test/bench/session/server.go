@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/csv"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -16,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/raftgroup"
+	"github.com/holdfast/holdfast/test/bench/must"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -33,57 +33,44 @@ type server struct {
 	waits    bool         // clients must WAIT for its replica
 }
 
-func freePort() (string, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
-	}
+func freePort() string {
+	ln := must.Get(net.Listen("tcp", "127.0.0.1:0"))
 	defer ln.Close()
-	return strconv.Itoa(ln.Addr().(*net.TCPAddr).Port), nil
+	return strconv.Itoa(ln.Addr().(*net.TCPAddr).Port)
 }
 
 // startOurs starts this program as a server; dir is where it keeps its log, "" a new directory.
-func startOurs(mode, dir string) (*server, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
+func startOurs(mode, dir string) *server {
+	self := must.Get(os.Executable())
 	return start(dir, password, func(port, dir string) *exec.Cmd {
 		return exec.Command(self, "-serve", mode+":"+port+":"+dir)
 	})
 }
 
-func startRedis(flags []string) (*server, error) {
+func startRedis(flags []string) *server {
 	return start("", "", func(port, dir string) *exec.Cmd {
 		return exec.Command("redis-server", append([]string{"--port", port, "--dir", dir, "--bind", "127.0.0.1", "--save", ""}, flags...)...)
 	})
 }
 
-func start(dir, password string, command func(port, dir string) *exec.Cmd) (*server, error) {
-	port, err := freePort()
-	if err != nil {
-		return nil, err
-	}
+func start(dir, password string, command func(port, dir string) *exec.Cmd) *server {
+	port := freePort()
 	if dir == "" {
-		if dir, err = os.MkdirTemp("", "bench-session-"); err != nil {
-			return nil, err
-		}
+		dir = must.Get(os.MkdirTemp("", "bench-session-"))
 	}
 	s := &server{process: command(port, dir), dir: dir, port: port, password: password}
 	s.process.Stderr = os.Stderr
-	if err := s.process.Start(); err != nil {
-		return nil, err
-	}
+	must.Do(s.process.Start())
 	s.host, s.pids = "127.0.0.1", []int{s.process.Process.Pid}
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
 		c, err := net.Dial("tcp", "127.0.0.1:"+port)
 		if err == nil {
 			c.Close()
-			return s, nil
+			return s
 		}
 		if time.Now().After(deadline) {
 			s.stop()
-			return nil, fmt.Errorf("%s does not listen: %w", s.process.Path, err)
+			must.Failf("%s does not listen: %w", s.process.Path, err)
 		}
 	}
 }
@@ -99,33 +86,25 @@ func (s *server) end() {
 }
 
 // cpu is the processor time that the server has used, its replicas included.
-func (s *server) cpu() (all time.Duration, err error) {
+func (s *server) cpu() (all time.Duration) {
 	for _, pid := range s.pids {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil {
-			return 0, err
-		}
+		stat := must.Get(os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)))
 		_, rest, _ := strings.Cut(string(stat), ") ")
 		var user, system time.Duration
-		if _, err := fmt.Sscan(strings.Join(strings.Fields(rest)[11:13], " "), &user, &system); err != nil {
-			return 0, err
-		}
+		must.Get(fmt.Sscan(strings.Join(strings.Fields(rest)[11:13], " "), &user, &system))
 		all += (user + system) * 10 * time.Millisecond
 	}
-	return all, nil
+	return all
 }
 
 // resident is how much memory the server has, in bytes.
-func (s *server) resident() (int64, error) {
-	statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", s.process.Process.Pid))
-	if err != nil {
-		return 0, err
-	}
-	pages, err := strconv.ParseInt(strings.Fields(string(statm))[1], 10, 64)
-	return pages * int64(os.Getpagesize()), err
+func (s *server) resident() int64 {
+	statm := must.Get(os.ReadFile(fmt.Sprintf("/proc/%d/statm", s.process.Process.Pid)))
+	pages := must.Get(strconv.ParseInt(strings.Fields(string(statm))[1], 10, 64))
+	return pages * int64(os.Getpagesize())
 }
 
-func (s *server) load(test string, requests, clients, pipeline int) (figures, error) {
+func (s *server) load(test string, requests, clients, pipeline int) figures {
 	args := []string{
 		"-h", s.host, "-p", s.port, "-t", test, "-n", fmt.Sprint(requests), "-c", fmt.Sprint(clients), "-P", fmt.Sprint(pipeline),
 		"-d", "500", "-r", "100000", "--csv",
@@ -133,35 +112,28 @@ func (s *server) load(test string, requests, clients, pipeline int) (figures, er
 	if s.password != "" {
 		args = append(args, "-a", s.password)
 	}
-	before, err := s.cpu()
-	if err != nil {
-		return figures{}, err
-	}
+	before := s.cpu()
 	command := exec.Command
 	if s.node != nil {
 		command = s.node.Command
 	}
 	out, err := command("redis-benchmark", args...).Output()
 	if err != nil {
-		return figures{}, fmt.Errorf("redis-benchmark: %w", err)
+		must.Failf("redis-benchmark: %w", err)
 	}
-	after, err := s.cpu()
-	if err != nil {
-		return figures{}, err
-	}
+	after := s.cpu()
 	rows, err := csv.NewReader(strings.NewReader(string(out))).ReadAll()
 	if err != nil || len(rows) < 2 || len(rows[1]) < 7 {
-		return figures{}, fmt.Errorf("redis-benchmark said %q: %w", out, err)
+		must.Failf("redis-benchmark said %q: %w", out, err)
 	}
 	f := figures{cpu: (after - before).Seconds() / float64(requests) * 100_000}
-	f.rate, err = strconv.ParseFloat(rows[1][1], 64)
-	p99, err2 := strconv.ParseFloat(rows[1][6], 64)
-	f.p99 = p99
-	return f, errors.Join(err, err2)
+	f.rate = must.Get(strconv.ParseFloat(rows[1][1], 64))
+	f.p99 = must.Get(strconv.ParseFloat(rows[1][6], 64))
+	return f
 }
 
 // runServer is the server's process: mode is memory or disk, then port and directory.
-func runServer(ctx context.Context, arg string) error {
+func runServer(ctx context.Context, arg string) {
 	mode, rest, _ := strings.Cut(arg, ":")
 	port, dir, _ := strings.Cut(rest, ":")
 	var connect func(*keyspace.Space) (session.Log, error)
@@ -170,16 +142,8 @@ func runServer(ctx context.Context, arg string) error {
 			return raftgroup.Start(raftgroup.Config{ID: 1, Voters: []uint64{1}, Dir: filepath.Join(dir, "1"), Space: space})
 		}
 	}
-	s, err := session.New(session.Config{})
-	if err != nil {
-		return err
-	}
-	if err := s.Open(session.Service{Name: "bench", Passwords: []string{password}}, connect); err != nil {
-		return err
-	}
-	if _, err := s.Listen(ctx, "127.0.0.1:"+port); err != nil {
-		return err
-	}
+	s := must.Get(session.New(session.Config{}))
+	must.Do(s.Open(session.Service{Name: "bench", Passwords: []string{password}}, connect))
+	must.Get(s.Listen(ctx, "127.0.0.1:"+port))
 	<-ctx.Done()
-	return nil
 }

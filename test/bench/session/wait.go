@@ -11,17 +11,16 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // loadWaiting is like load, but a SET counts only once it is replicated. It exists because
 // redis-benchmark cannot send WAIT. With Redis, each client sends WAIT 1 after each pipeline. The
 // session store always replicates before it acknowledges.
-func (s *server) loadWaiting(requests, clients, pipeline int) (figures, error) {
+func (s *server) loadWaiting(requests, clients, pipeline int) figures {
 	rounds := max(requests/clients/pipeline, 1)
-	before, err := s.cpu()
-	if err != nil {
-		return figures{}, err
-	}
+	before := s.cpu()
 	took := make([][]time.Duration, clients)
 	errs := make([]error, clients)
 	var all sync.WaitGroup
@@ -31,17 +30,15 @@ func (s *server) loadWaiting(requests, clients, pipeline int) (figures, error) {
 	}
 	all.Wait()
 	wall := time.Since(begin)
-	after, err := s.cpu()
-	if err := errors.Join(append(errs, err)...); err != nil {
-		return figures{}, err
-	}
+	after := s.cpu()
+	must.Do(errors.Join(errs...))
 	each := slices.Concat(took...)
 	slices.Sort(each)
 	n := float64(rounds * clients * pipeline)
 	return figures{
 		cpu: (after - before).Seconds() / n * 100_000, rate: n / wall.Seconds(),
 		p99: float64(each[len(each)*99/100].Microseconds()) / 1000,
-	}, nil
+	}
 }
 
 // setAndWait is one client. It returns how long each pipeline took.

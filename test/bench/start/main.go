@@ -17,131 +17,104 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
 	"text/tabwriter"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/test/bench/must"
 	"github.com/holdfast/holdfast/test/bench/result"
 )
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	run := run
-	if len(os.Args) > 1 && os.Args[1] == "supervisor" { // this binary is the supervisor that it starts
-		run = supervisor.Run
-		os.Args = os.Args[1:]
-	}
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "bench start:", err)
-		os.Exit(1)
-	}
+	must.Main("bench start", func(ctx context.Context) {
+		if len(os.Args) > 1 && os.Args[1] == "supervisor" { // this binary is the supervisor that it starts
+			os.Args = os.Args[1:]
+			must.Do(supervisor.Run(ctx, os.Args[1:]))
+		} else {
+			run(ctx, os.Args[1:])
+		}
+	})
 }
 
 // candidate is one way to start a container.
 type candidate struct {
 	name string
 	// start starts a container, waits for its end and returns the time to its first instruction.
-	start func(ctx context.Context) (time.Duration, error)
+	start func(ctx context.Context) time.Duration
 	close func() error
 
 	times []time.Duration
 }
 
-func run(ctx context.Context, args []string) error {
+func run(ctx context.Context, args []string) {
 	flags := flag.NewFlagSet("start", flag.ContinueOnError)
 	n := flags.Int("n", 50, "starts of each")
 	seconds := flags.Int("seconds", 5, "length of each measurement of throughput; 0: none")
 	only := flags.String("only", "", "comma-separated names of what to measure; all if empty")
-	if err := flags.Parse(args); err != nil {
-		return err
-	}
-	dir, err := os.MkdirTemp("", "hf-bench-")
-	if err != nil {
-		return err
-	}
+	must.Do(flags.Parse(args))
+	dir := must.Get(os.MkdirTemp("", "hf-bench-"))
 	defer os.RemoveAll(dir)
-	image, err := newImage(dir)
-	if err != nil {
-		return err
-	}
-	candidates, err := open(ctx, dir, image, *only)
-	defer func() {
-		for _, c := range candidates {
+	image := newImage(dir)
+	var candidates []*candidate
+	for _, way := range ways {
+		if *only != "" && !slices.Contains(strings.Split(*only, ","), way.name) {
+			continue
+		}
+		var c *candidate
+		if err := must.Try(func() { c = way.open(ctx, dir, image) }); errors.Is(err, errMissing) {
+			fmt.Printf("%s is left out: %v\n", way.name, err)
+			continue
+		} else if err != nil {
+			must.Failf("prepare %s: %w", way.name, err)
+		}
+		c.name, candidates = way.name, append(candidates, c)
+		defer func() {
 			if err := c.close(); err != nil {
 				fmt.Fprintln(os.Stderr, "close", c.name+":", err)
 			}
-		}
-	}()
-	if err != nil {
-		return err
+		}()
 	}
-	if err := takeTurns(ctx, candidates, *n); err != nil {
-		return err
-	}
+	takeTurns(ctx, candidates, *n)
 	printTimes(candidates)
-	if *seconds == 0 {
-		return nil
+	if *seconds != 0 {
+		throughput(ctx, dir, image, time.Duration(*seconds)*time.Second)
 	}
-	return throughput(ctx, dir, image, time.Duration(*seconds)*time.Second)
 }
 
-// open prepares the candidates installed on this machine and reports the missing ones.
-func open(ctx context.Context, dir string, im *image, only string) ([]*candidate, error) {
-	var list []*candidate
-	for _, way := range []struct {
-		name string
-		open func(ctx context.Context, dir string, im *image) (*candidate, error)
-	}{
-		{"supervisor", openSupervisor},
-		{"supervisor-cold", openCold},
-		{"in-process", openInProcess},
-		{"host-userns", openHostUserNS},
-		{"crun", openCrun},
-		{"runc", openRunc},
-		{"podman", openPodman},
-		{"docker", openDocker},
-	} {
-		if only != "" && !slices.Contains(strings.Split(only, ","), way.name) {
-			continue
-		}
-		c, err := way.open(ctx, dir, im)
-		if errors.Is(err, errMissing) {
-			fmt.Printf("%s is left out: %v\n", way.name, err)
-			continue
-		}
-		if err != nil {
-			return list, fmt.Errorf("prepare %s: %w", way.name, err)
-		}
-		c.name = way.name
-		list = append(list, c)
-	}
-	return list, nil
+// ways prepares each candidate. One that is not installed fails with errMissing.
+var ways = []struct {
+	name string
+	open func(ctx context.Context, dir string, im *image) *candidate
+}{
+	{"supervisor", openSupervisor},
+	{"supervisor-cold", openCold},
+	{"in-process", openInProcess},
+	{"host-userns", openHostUserNS},
+	{"crun", ociRuntime("crun").open},
+	{"runc", ociRuntime("runc").open},
+	{"podman", openPodman},
+	{"docker", openDocker},
 }
 
 var errMissing = errors.New("not here")
 
 // takeTurns runs each candidate n times, after two warm-up runs.
-func takeTurns(ctx context.Context, candidates []*candidate, n int) error {
+func takeTurns(ctx context.Context, candidates []*candidate, n int) {
 	const warmUp = 2
-	for i := range n + warmUp {
+	for range n + warmUp {
 		for _, c := range candidates {
-			d, err := c.start(ctx)
-			if err != nil {
-				return fmt.Errorf("start by %s: %w", c.name, err)
-			}
-			if i >= warmUp {
-				c.times = append(c.times, d)
+			if err := must.Try(func() { c.times = append(c.times, c.start(ctx)) }); err != nil {
+				must.Failf("start by %s: %w", c.name, err)
 			}
 		}
 	}
-	return nil
+	for _, c := range candidates {
+		c.times = c.times[warmUp:]
+	}
 }
 
 func printTimes(candidates []*candidate) {
@@ -168,8 +141,6 @@ func percentile(list []time.Duration, p int) time.Duration {
 
 func monotonic() time.Duration {
 	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
-		panic(err) // Linux has this clock
-	}
+	must.Do(unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts))
 	return time.Duration(ts.Nano())
 }

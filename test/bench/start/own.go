@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // own is the native runtime under measurement.
@@ -43,13 +44,13 @@ func linuxConfig(dir, name string) native.Config {
 	}
 }
 
-func newOwn(rt container.Runtime, dir string, image *image, closer func() error) (*own, error) {
+func newOwn(rt container.Runtime, dir string, image *image, closer func() error) *own {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &own{rt: rt, image: image, dir: dir, ended: map[string]chan container.Status{}, cancel: cancel, closer: closer}
 	changes, err := rt.Watch(ctx)
 	if err != nil {
 		cancel()
-		return nil, errors.Join(err, closer())
+		must.Do(errors.Join(err, closer()))
 	}
 	go func() {
 		for s := range changes {
@@ -64,7 +65,7 @@ func newOwn(rt container.Runtime, dir string, image *image, closer func() error)
 			}
 		}
 	}()
-	return o, nil
+	return o
 }
 
 func (o *own) close() error {
@@ -72,12 +73,9 @@ func (o *own) close() error {
 	return o.closer()
 }
 
-func inProcess(dir, name string, image *image) (*own, error) {
+func inProcess(dir, name string, image *image) *own {
 	cfg := linuxConfig(dir, name)
-	rt, err := native.New(cfg)
-	if err != nil {
-		return nil, err
-	}
+	rt := must.Get(native.New(cfg))
 	return newOwn(rt, dir, image, func() error {
 		err := rt.Close()
 		removeCgroups(cfg.CgroupParent)
@@ -89,16 +87,10 @@ func inProcess(dir, name string, image *image) (*own, error) {
 // process may take a moment to leave.
 func removeCgroups(parent string) {
 	for range 100 {
-		dirs, err := filepath.Glob("/sys/fs/cgroup/*" + parent)
-		if err != nil {
-			return
-		}
+		dirs := must.Get(filepath.Glob("/sys/fs/cgroup/*" + parent))
 		busy := false
 		for _, d := range append(dirs, "/sys/fs/cgroup"+parent) {
-			nested, err := filepath.Glob(d + "/*/")
-			if err != nil {
-				return
-			}
+			nested := must.Get(filepath.Glob(d + "/*/"))
 			for _, n := range append(nested, d) {
 				err := os.Remove(n)
 				busy = busy || err != nil && !errors.Is(err, os.ErrNotExist)
@@ -112,16 +104,10 @@ func removeCgroups(parent string) {
 }
 
 // bySocket starts a supervisor process and returns its client.
-func bySocket(ctx context.Context, dir, name string, image *image) (*own, error) {
+func bySocket(ctx context.Context, dir, name string, image *image) *own {
 	cfg := supervisor.Config{Socket: filepath.Join(dir, name+".sock"), Runtime: linuxConfig(dir, name)}
-	client, err := supervisor.EnsureRunning(ctx, cfg)
-	if err != nil {
-		return nil, err
-	}
-	pid, err := pidfd.Listener(ctx, cfg.Socket)
-	if err != nil {
-		return nil, errors.Join(err, client.Close())
-	}
+	client := must.Get(supervisor.EnsureRunning(ctx, cfg))
+	pid := must.Get(pidfd.Listener(ctx, cfg.Socket))
 	return newOwn(client, dir, image, func() error {
 		err := errors.Join(client.Close(), pidfd.Terminate(context.WithoutCancel(ctx), pid)) // its runtime releases the cgroups last
 		removeCgroups(cfg.Runtime.CgroupParent)
@@ -129,54 +115,34 @@ func bySocket(ctx context.Context, dir, name string, image *image) (*own, error)
 	})
 }
 
-func openSupervisor(ctx context.Context, dir string, image *image) (*candidate, error) {
-	o, err := bySocket(ctx, dir, "warm", image)
-	if err != nil {
-		return nil, err
-	}
-	return &candidate{start: o.start, close: o.close}, nil
+func openSupervisor(ctx context.Context, dir string, image *image) *candidate {
+	o := bySocket(ctx, dir, "warm", image)
+	return &candidate{start: o.start, close: o.close}
 }
 
-func openCold(ctx context.Context, dir string, image *image) (*candidate, error) {
-	o, err := bySocket(ctx, dir, "cold", image)
-	if err != nil {
-		return nil, err
-	}
+func openCold(ctx context.Context, dir string, image *image) *candidate {
+	o := bySocket(ctx, dir, "cold", image)
 	o.cold = true
-	return &candidate{start: o.start, close: o.close}, nil
+	return &candidate{start: o.start, close: o.close}
 }
 
-func openInProcess(_ context.Context, dir string, image *image) (*candidate, error) {
-	o, err := inProcess(dir, "in-process", image)
-	if err != nil {
-		return nil, err
-	}
-	return &candidate{start: o.start, close: o.close}, nil
+func openInProcess(_ context.Context, dir string, image *image) *candidate {
+	o := inProcess(dir, "in-process", image)
+	return &candidate{start: o.start, close: o.close}
 }
 
-func openHostUserNS(_ context.Context, dir string, image *image) (*candidate, error) {
-	o, err := inProcess(dir, "host-userns", image)
-	if err != nil {
-		return nil, err
-	}
+func openHostUserNS(_ context.Context, dir string, image *image) *candidate {
+	o := inProcess(dir, "host-userns", image)
 	o.park.HostUserNS = true
-	return &candidate{start: o.start, close: o.close}, nil
+	return &candidate{start: o.start, close: o.close}
 }
 
 // start starts a container in a prewarmed sandbox, waits for it to exit and removes it.
-func (o *own) start(ctx context.Context) (time.Duration, error) {
-	oci, err := config()
-	if err != nil {
-		return 0, err
-	}
+func (o *own) start(ctx context.Context) time.Duration {
 	id := fmt.Sprintf("bench-%d", o.next.Add(1))
-	spec := container.Spec{ID: id, OCI: oci, Rootfs: o.image.rootfs, Log: container.Log{Path: filepath.Join(o.dir, id+".log")}}
+	spec := container.Spec{ID: id, OCI: config(), Rootfs: o.image.rootfs, Log: container.Log{Path: filepath.Join(o.dir, id+".log")}}
 	began := monotonic()
-	sandbox, err := o.rt.Prewarm(ctx, o.park)
-	if err != nil {
-		return 0, err
-	}
-	spec.Sandbox = sandbox.ID
+	spec.Sandbox = must.Get(o.rt.Prewarm(ctx, o.park)).ID
 	ended := make(chan container.Status, 1)
 	o.mu.Lock()
 	o.ended[id] = ended
@@ -184,26 +150,20 @@ func (o *own) start(ctx context.Context) (time.Duration, error) {
 	if !o.cold {
 		began = monotonic()
 	}
-	if _, err := o.rt.Start(ctx, spec); err != nil {
-		return 0, err
-	}
+	must.Get(o.rt.Start(ctx, spec))
 	select {
 	case s := <-ended:
 		if s.ExitCode != 0 {
-			return 0, fmt.Errorf("container %s ended with %d", id, s.ExitCode)
+			must.Failf("container %s ended with %d", id, s.ExitCode)
 		}
 	case <-ctx.Done():
-		return 0, ctx.Err()
+		must.Do(ctx.Err())
 	}
-	took, err := o.read(ctx, spec.Log.Path, began)
-	return took, errors.Join(err, o.rt.Remove(ctx, id), os.Remove(spec.Log.Path))
-}
-
-func (o *own) read(ctx context.Context, path string, began time.Duration) (time.Duration, error) {
+	defer func() { must.Do(errors.Join(o.rt.Remove(ctx, id), os.Remove(spec.Log.Path))) }()
 	text := ""
-	for e, err := range logs.Read(ctx, path, logs.Options{Tail: -1}) {
-		if err != nil && !errors.Is(err, io.EOF) {
-			return 0, err
+	for e, err := range logs.Read(ctx, spec.Log.Path, logs.Options{Tail: -1}) {
+		if !errors.Is(err, io.EOF) {
+			must.Do(err)
 		}
 		text += e.Text + "\n"
 	}

@@ -15,6 +15,8 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/test/bench/must"
 )
 
 // stage is a thread for starting programs that must not see the cgroup v2 hierarchy next to v1.
@@ -23,7 +25,7 @@ type stage struct {
 	jobs chan func()
 }
 
-func newStage() (*stage, error) {
+func newStage() *stage {
 	s := &stage{jobs: make(chan func())}
 	ready := make(chan error)
 	go func() {
@@ -33,7 +35,7 @@ func newStage() (*stage, error) {
 			job()
 		}
 	}()
-	return s, <-ready
+	return must.Get(s, <-ready)
 }
 
 func hideUnified() error {
@@ -43,7 +45,7 @@ func hideUnified() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("make mounts slaves: %w", err)
 	}
-	if err := unix.Unmount("/sys/fs/cgroup/unified", unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) {
+	if err := ignoreEINVAL(unix.Unmount("/sys/fs/cgroup/unified", unix.MNT_DETACH)); err != nil {
 		return fmt.Errorf("hide unified cgroup hierarchy: %w", err)
 	}
 	return nil
@@ -75,55 +77,37 @@ func (s *stage) close() error {
 	return nil
 }
 
-func openCrun(ctx context.Context, dir string, image *image) (*candidate, error) {
-	return openOCI(dir, image, "crun")
-}
+// ociRuntime is the program of an OCI runtime.
+type ociRuntime string
 
-func openRunc(ctx context.Context, dir string, image *image) (*candidate, error) {
-	return openOCI(dir, image, "runc")
-}
-
-// openOCI invokes an OCI runtime directly, with the same config as the native runtime. Both
-// measurements include mounting the overlay.
-func openOCI(dir string, image *image, program string) (*candidate, error) {
+// open invokes the runtime directly, with the same config as the native runtime. Both measurements include mounting the overlay.
+func (r ociRuntime) open(_ context.Context, dir string, image *image) *candidate {
+	program := string(r)
 	if _, err := exec.LookPath(program); err != nil {
-		return nil, fmt.Errorf("%w: %w", errMissing, err)
+		must.Failf("%w: %w", errMissing, err)
 	}
-	s, err := newStage()
-	if err != nil {
-		return nil, err
-	}
-	n := 0
-	start := func(ctx context.Context) (time.Duration, error) {
+	s, n := newStage(), 0
+	start := func(ctx context.Context) time.Duration {
 		n++
 		id := fmt.Sprintf("hf-bench-%s-%d", program, n)
 		bundle := filepath.Join(dir, id)
-		if err := writeBundle(bundle, id); err != nil {
-			return 0, err
-		}
+		writeBundle(bundle, id)
 		began := monotonic()
-		if err := s.do(func() error { return mountOverlay(bundle, image.dir) }); err != nil {
-			return 0, err
-		}
+		must.Do(s.do(func() error { return mountOverlay(bundle, image.dir) }))
 		out, err := s.output(ctx, program, "--root", filepath.Join(dir, program), "run", "--bundle", bundle, id)
-		if err := errors.Join(err, s.do(func() error { return unix.Unmount(filepath.Join(bundle, "rootfs"), 0) }), os.RemoveAll(bundle)); err != nil {
-			return 0, err
-		}
+		must.Do(errors.Join(err, s.do(func() error { return unix.Unmount(filepath.Join(bundle, "rootfs"), 0) }), os.RemoveAll(bundle)))
 		return firstInstruction(out, began)
 	}
 	return &candidate{start: start, close: func() error {
 		removeCgroups(ociCgroup)
 		return s.close()
-	}}, nil
+	}}
 }
 
 const ociCgroup = "/holdfast-bench-oci"
 
-func writeBundle(bundle, id string) error {
-	spec, err := config()
-	if err != nil {
-		return err
-	}
+func writeBundle(bundle, id string) {
+	spec := config()
 	spec.Version = "1.0.2" // the newest that crun 1.8 takes
 	spec.Root = &specs.Root{Path: "rootfs"}
 	spec.Linux.CgroupsPath = ociCgroup + "/" + id
@@ -132,14 +116,8 @@ func writeBundle(bundle, id string) error {
 	} {
 		spec.Linux.Namespaces = append(spec.Linux.Namespaces, specs.LinuxNamespace{Type: kind})
 	}
-	text, err := json.Marshal(spec)
-	if err != nil {
-		return err
-	}
-	if err := os.Mkdir(bundle, 0o755); err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(bundle, "config.json"), text, 0o600)
+	must.Do(os.Mkdir(bundle, 0o755))
+	must.Do(os.WriteFile(filepath.Join(bundle, "config.json"), must.Get(json.Marshal(spec)), 0o600))
 }
 
 func mountOverlay(bundle, lower string) error {
@@ -154,29 +132,18 @@ func mountOverlay(bundle, lower string) error {
 
 // openPodman gives podman a storage of its own. Its limits are those of this process: it cannot raise them where
 // CAP_SYS_RESOURCE is missing.
-func openPodman(ctx context.Context, dir string, image *image) (*candidate, error) {
+func openPodman(ctx context.Context, dir string, image *image) *candidate {
 	if _, err := exec.LookPath("podman"); err != nil {
-		return nil, fmt.Errorf("%w: %w", errMissing, err)
+		must.Failf("%w: %w", errMissing, err)
 	}
-	s, err := newStage()
-	if err != nil {
-		return nil, err
-	}
+	s := newStage()
 	base := []string{
 		"podman", "--root", filepath.Join(dir, "podman"), "--runroot", filepath.Join(dir, "podman-run"), "--cgroup-manager", "cgroupfs",
 		"--events-backend", "none",
 	}
-	archive := filepath.Join(dir, "image.tar")
-	if out, err := exec.Command("tar", "-C", image.dir, "-cf", archive, ".").CombinedOutput(); err != nil {
-		return nil, errors.Join(fmt.Errorf("pack image: %w\n%s", err, out), s.close())
-	}
-	if _, err := s.output(ctx, append(base, "import", archive, "hf-bench")...); err != nil {
-		return nil, errors.Join(err, s.close())
-	}
+	must.Get(s.output(ctx, append(base, "import", image.archive(), "hf-bench")...))
 	var files, procs unix.Rlimit
-	if err := errors.Join(unix.Getrlimit(unix.RLIMIT_NOFILE, &files), unix.Getrlimit(unix.RLIMIT_NPROC, &procs)); err != nil {
-		return nil, errors.Join(err, s.close())
-	}
+	must.Do(errors.Join(unix.Getrlimit(unix.RLIMIT_NOFILE, &files), unix.Getrlimit(unix.RLIMIT_NPROC, &procs)))
 	args := append(base, "run", "--rm", "--network", "none",
 		"--ulimit", fmt.Sprintf("nofile=%d:%d", min(files.Max, 20000), min(files.Max, 20000)),
 		"--ulimit", fmt.Sprintf("nproc=%d:%d", min(procs.Max, 20000), min(procs.Max, 20000)), "hf-bench", "/instant")
@@ -184,7 +151,7 @@ func openPodman(ctx context.Context, dir string, image *image) (*candidate, erro
 		// Podman makes its storage a mount point, which prevents removing the directory.
 		return errors.Join(ignoreEINVAL(s.do(func() error { return unix.Unmount(filepath.Join(dir, "podman", "overlay"), unix.MNT_DETACH) })), s.close())
 	}
-	return command(s, args, closing), nil
+	return command(s, args, closing)
 }
 
 func ignoreEINVAL(err error) error {
@@ -194,35 +161,22 @@ func ignoreEINVAL(err error) error {
 	return err
 }
 
-func openDocker(ctx context.Context, dir string, image *image) (*candidate, error) {
+func openDocker(ctx context.Context, dir string, image *image) *candidate {
 	if out, err := exec.CommandContext(ctx, "docker", "info").CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("%w: docker info: %w: %.80s", errMissing, err, out)
+		must.Failf("%w: docker info: %w: %.80s", errMissing, err, out)
 	}
-	s, err := newStage()
-	if err != nil {
-		return nil, err
-	}
-	archive := filepath.Join(dir, "docker.tar")
-	if out, err := exec.Command("tar", "-C", image.dir, "-cf", archive, ".").CombinedOutput(); err != nil {
-		return nil, errors.Join(fmt.Errorf("pack image: %w\n%s", err, out), s.close())
-	}
-	if _, err := s.output(ctx, "docker", "import", archive, "hf-bench"); err != nil {
-		return nil, errors.Join(err, s.close())
-	}
+	s := newStage()
+	must.Get(s.output(ctx, "docker", "import", image.archive(), "hf-bench"))
 	return command(s, []string{"docker", "run", "--rm", "--network", "none", "hf-bench", "/instant"}, func() error {
 		_, err := s.output(context.Background(), "docker", "rmi", "hf-bench")
 		return errors.Join(err, s.close())
-	}), nil
+	})
 }
 
 // command is a candidate that is one call of a program.
 func command(s *stage, args []string, closing func() error) *candidate {
-	return &candidate{close: closing, start: func(ctx context.Context) (time.Duration, error) {
+	return &candidate{close: closing, start: func(ctx context.Context) time.Duration {
 		began := monotonic()
-		out, err := s.output(ctx, args...)
-		if err != nil {
-			return 0, err
-		}
-		return firstInstruction(out, began)
+		return firstInstruction(must.Get(s.output(ctx, args...)), began)
 	}}
 }

@@ -6,8 +6,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sync"
+	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/test/bench/podman"
@@ -135,27 +137,19 @@ func (p peer) contenders(t netlab.TB, n int) []*contender {
 
 // start calls run -d n times, atOnce at a time, and returns the container names.
 func (p peer) start(t netlab.TB, n, atOnce int) (names []string) {
-	turns, failed := make(chan string), make(chan error, n)
-	var workers sync.WaitGroup
-	for range atOnce {
-		workers.Go(func() {
-			for name := range turns {
-				args := append([]string{"run", "-d", "--name", name}, p.run...)
-				cmd := p.node.Command(p.args[0], append(append(p.args[1:len(p.args):len(p.args)], args...), "server", "/server")...)
-				if out, err := cmd.CombinedOutput(); err != nil {
-					failed <- fmt.Errorf("%s run: %w: %s", p.name, err, out)
-				}
-			}
-		})
-	}
+	var calls errgroup.Group
+	calls.SetLimit(atOnce)
 	for i := range n {
 		names = append(names, fmt.Sprintf("bench-%d", i))
-		turns <- names[i]
+		args := slices.Concat(p.args[1:], []string{"run", "-d", "--name", names[i]}, p.run, []string{"server", "/server"})
+		calls.Go(func() error {
+			if out, err := p.node.Command(p.args[0], args...).CombinedOutput(); err != nil {
+				return fmt.Errorf("%s run: %w: %s", p.name, err, out)
+			}
+			return nil
+		})
 	}
-	close(turns)
-	workers.Wait()
-	close(failed)
-	if err := <-failed; err != nil {
+	if err := calls.Wait(); err != nil {
 		t.Fatal(err)
 	}
 	return names
