@@ -21,11 +21,3 @@ func (e *entry) readCanary(r *reader) *holdfast.Canary {
 	o.done()
 	return c
 }
-
-// canary adds the canary settings to the update policy, once that is known.
-func (e *entry) canary() {
-	if e.x == nil || e.x.Canary == nil {
-		return
-	}
-	e.spec.Update.Canary = e.x.Canary
-}

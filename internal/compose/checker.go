@@ -16,20 +16,14 @@ type checker struct {
 	l    *loading
 	doc  *document
 	seen map[visit]bool
-	cuts []cut
-	at   keyPath // of the scalar being interpolated
+	cuts []*yaml.Node // invalid nodes, to remove before merging
+	at   keyPath      // of the scalar being interpolated
 	line int
 }
 
 type visit struct {
 	node  *yaml.Node
 	where string
-}
-
-// cut is an invalid node to remove before merging.
-type cut struct {
-	parent *yaml.Node
-	node   *yaml.Node
 }
 
 // report records an error at a line of the document.
@@ -183,12 +177,11 @@ func (c *checker) mapping(n *yaml.Node, s schemaNode, at keyPath, pat string) bo
 	props := s.properties()
 	keyed, pattern := s.keyed()
 	lines := map[string]int{}
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		key, value := n.Content[i], n.Content[i+1]
+	for key, value := range pairs(n) {
 		name := key.Value
 		if line, ok := lines[name]; ok && name != "<<" {
 			c.report(key.Line, at.at(name), "duplicate key: first defined on line %d", line)
-			c.cuts = append(c.cuts, cut{n, value})
+			c.cuts = append(c.cuts, value)
 			continue
 		}
 		lines[name] = key.Line
@@ -200,23 +193,23 @@ func (c *checker) mapping(n *yaml.Node, s schemaNode, at keyPath, pat string) bo
 		switch sub, ok := props[name]; {
 		case key.Tag != "!!str" && key.Kind == yaml.ScalarNode && len(props) > 0:
 			c.report(key.Line, below, "a key must be a string: put it in quotes")
-			c.cuts = append(c.cuts, cut{n, value})
+			c.cuts = append(c.cuts, value)
 		case ok:
 			if !c.node(value, sub, below, join(pat, name)) {
-				c.cuts = append(c.cuts, cut{n, value})
+				c.cuts = append(c.cuts, value)
 			}
 		case strings.HasPrefix(name, "x-"):
 			c.extension(value, below)
 		case keyed != nil && pattern.MatchString(name):
 			if !c.node(value, keyed, below, join(pat, "*")) {
-				c.cuts = append(c.cuts, cut{n, value})
+				c.cuts = append(c.cuts, value)
 			}
 		case keyed != nil:
 			c.report(key.Line, below, "is not a valid name: use letters, digits, dots, - and _")
-			c.cuts = append(c.cuts, cut{n, value})
+			c.cuts = append(c.cuts, value)
 		case s.closed():
 			c.report(key.Line, below, "unknown key%s", didYouMean(name, sortedKeys(props)))
-			c.cuts = append(c.cuts, cut{n, value})
+			c.cuts = append(c.cuts, value)
 		}
 	}
 	return c.required(n, s, at, pat)
@@ -253,8 +246,8 @@ func (c *checker) extension(n *yaml.Node, at keyPath) {
 			c.extension(item, at.at(i))
 		}
 	case yaml.MappingNode:
-		for i := 0; i+1 < len(n.Content); i += 2 {
-			c.extension(n.Content[i+1], at.at(n.Content[i].Value))
+		for key, value := range pairs(n) {
+			c.extension(value, at.at(key.Value))
 		}
 	}
 }
@@ -273,7 +266,7 @@ func (c *checker) required(n *yaml.Node, s schemaNode, at keyPath, pat string) b
 	list, _ := s["required"].([]any)
 	for _, v := range list {
 		name, _ := v.(string)
-		if child, _, _ := step(n, name, ""); child == nil && !c.l.elsewhere(at.at(name), nil) {
+		if child(n, name) == nil && !c.l.elsewhere(at.at(name), nil) {
 			c.report(n.Line, at, "needs %s", name)
 			return false
 		}
@@ -284,15 +277,12 @@ func (c *checker) required(n *yaml.Node, s schemaNode, at keyPath, pat string) b
 // mountSource reports mounts that would abort compose-go: those without a target or a required
 // source.
 func (c *checker) mountSource(n *yaml.Node, at keyPath) bool {
-	kind, _, _ := step(n, "type", "")
-	source, _, _ := step(n, "source", "")
-	target, _, _ := step(n, "target", "")
-	switch {
-	case target == nil || target.Value == "":
+	switch kind := valueOf(child(n, "type")); {
+	case valueOf(child(n, "target")) == "":
 		c.report(n.Line, at, "needs a target: an absolute path in the container")
 		return false
-	case kind != nil && (kind.Value == "bind" || kind.Value == "image") && (source == nil || source.Value == ""):
-		c.report(n.Line, at, "a mount of type %s needs a source", kind.Value)
+	case (kind == "bind" || kind == "image") && valueOf(child(n, "source")) == "":
+		c.report(n.Line, at, "a mount of type %s needs a source", kind)
 		return false
 	}
 	return true
@@ -312,7 +302,7 @@ func (c *checker) list(n *yaml.Node, s schemaNode, at keyPath, pat string) bool 
 	items, _ := s["items"].(map[string]any)
 	for i, item := range n.Content {
 		if items != nil && !c.node(item, items, at.at(i), join(pat, "[]")) {
-			c.cuts = append(c.cuts, cut{n, item})
+			c.cuts = append(c.cuts, item)
 		}
 	}
 	return true

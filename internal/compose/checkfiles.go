@@ -13,7 +13,7 @@ import (
 // number. Invalid nodes are removed from the main files, so that the rest can still be merged and
 // checked.
 func (l *loading) checkFiles() {
-	quietly(func(w string) { l.unset(w) }, func() {
+	quietly(l.unset, func() {
 		for _, doc := range l.files.docs {
 			l.checkDocument(doc, nil)
 		}
@@ -45,11 +45,7 @@ func (l *loading) checkDocument(doc *document, only []string) {
 	} else {
 		for _, name := range only {
 			section, service, _ := strings.Cut(name, ".")
-			entries, _, _ := step(doc.root, section, "")
-			if entries == nil {
-				continue
-			}
-			if n, _, _ := step(entries, service, ""); n != nil {
+			if n := child(doc.root, section, service); n != nil {
 				defs := composeSchema()["$defs"].(map[string]any)
 				kind := strings.TrimSuffix(section, "s")
 				c.node(n, schemaNode(defs[kind].(map[string]any)), keyPath{section, service}, section+".*")
@@ -79,13 +75,9 @@ func (c *checker) checkTopLevel() {
 }
 
 func (c *checker) each(section string, f func(name string, n *yaml.Node)) {
-	entries, _, _ := step(c.doc.root, section, "")
-	if entries == nil || entries.Kind != yaml.MappingNode {
-		return
-	}
-	for i := 0; i+1 < len(entries.Content); i += 2 {
-		if n := deref(entries.Content[i+1]); n != nil && n.Tag != "!reset" {
-			f(entries.Content[i].Value, n)
+	for name, n := range pairs(child(c.doc.root, section)) {
+		if n = deref(n); n != nil && n.Tag != "!reset" {
+			f(name.Value, n)
 		}
 	}
 }
@@ -102,11 +94,7 @@ func (c *checker) fileObject(section, name string, n *yaml.Node, keys []string) 
 			has = append(has, key)
 		}
 	}
-	external := false
-	if x, _, _ := step(n, "external", ""); x != nil && x.Value != "false" {
-		external = true
-	}
-	switch {
+	switch external := isExternal(n); {
 	case len(has) > 1:
 		c.report(n.Line, at, "sets %s: use only one", strings.Join(has, " and "))
 		c.l.broken = true
@@ -119,10 +107,14 @@ func (c *checker) fileObject(section, name string, n *yaml.Node, keys []string) 
 	}
 }
 
+func isExternal(n *yaml.Node) bool {
+	x := child(n, "external")
+	return x != nil && x.Value != "false"
+}
+
 // external rejects settings on an external resource.
 func (c *checker) external(section, name string, n *yaml.Node, keys ...string) {
-	x, _, _ := step(n, "external", "")
-	if x == nil || x.Value == "false" {
+	if !isExternal(n) {
 		return
 	}
 	for _, key := range keys {
@@ -142,13 +134,8 @@ func (l *loading) extendedServices(doc *document) []string {
 	}
 	for _, d := range all {
 		for _, section := range []string{"services", "jobs"} {
-			entries, _, _ := step(d.root, section, "")
-			if entries == nil || entries.Kind != yaml.MappingNode {
-				continue
-			}
-			for i := 0; i+1 < len(entries.Content); i += 2 {
-				service := deref(entries.Content[i+1])
-				if service == nil || service.Kind != yaml.MappingNode {
+			for _, service := range pairs(child(d.root, section)) {
+				if service = deref(service); service == nil || service.Kind != yaml.MappingNode {
 					continue
 				}
 				file, name := extendsOf(service)
@@ -181,15 +168,14 @@ func (l *loading) unset(warning string) {
 // repair re-encodes the main files without their invalid nodes.
 func (l *loading) repair() {
 	gone := map[*yaml.Node]bool{}
-	for _, c := range l.cuts {
-		gone[c.node] = true
+	for _, n := range l.cuts {
+		gone[n] = true
 	}
 	for i := range l.details.ConfigFiles {
 		f := &l.details.ConfigFiles[i]
 		var out bytes.Buffer
 		enc := yaml.NewEncoder(&out)
-		for j := len(l.files.docs) - 1; j >= 0; j-- {
-			doc := l.files.docs[j]
+		for _, doc := range slices.Backward(l.files.docs) {
 			if doc.role == mainFile && doc.file == f.Filename {
 				prune(doc.root, gone, 0)
 				if err := enc.Encode(doc.root); err != nil {
@@ -211,38 +197,20 @@ func prune(n *yaml.Node, gone map[*yaml.Node]bool, depth int) {
 	if depth > 64 {
 		return
 	}
-	var kept []*yaml.Node
-	switch n.Kind {
-	case yaml.MappingNode:
-		for i := 0; i+1 < len(n.Content); i += 2 {
-			if !gone[n.Content[i+1]] {
-				kept = append(kept, n.Content[i], n.Content[i+1])
-			}
-		}
-	case yaml.SequenceNode:
-		for _, item := range n.Content {
-			if !gone[item] {
-				kept = append(kept, item)
-			}
-		}
-	default:
-		return
+	if n.Kind == yaml.MappingNode {
+		dropPairs(n, func(_, value *yaml.Node) bool { return gone[value] })
+	} else {
+		n.Content = slices.DeleteFunc(n.Content, func(item *yaml.Node) bool { return gone[item] })
 	}
-	n.Content = kept
-	for _, child := range kept {
-		prune(child, gone, depth+1)
+	for _, below := range n.Content {
+		prune(below, gone, depth+1)
 	}
 }
 
 // cut reports whether a node at, below or above p was removed as invalid.
 func (l *loading) cut(p keyPath) bool {
 	text := p.String()
-	for _, c := range l.cutPaths {
-		if within(c, text) || within(text, c) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(l.cutPaths, func(c string) bool { return within(c, text) || within(text, c) })
 }
 
 // within reports whether path is outer or below it.
@@ -253,9 +221,9 @@ func within(path, outer string) bool {
 
 // cutKey removes a key before merging.
 func (c *checker) cutKey(mapping *yaml.Node, key string) {
-	for i := 0; i+1 < len(mapping.Content); i += 2 {
-		if mapping.Content[i].Value == key {
-			c.cuts = append(c.cuts, cut{mapping, mapping.Content[i+1]})
+	for name, value := range pairs(mapping) {
+		if name.Value == key {
+			c.cuts = append(c.cuts, value)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/holdfast/holdfast/internal/validate"
@@ -24,9 +23,9 @@ func (l *loading) convert() *Project {
 	l.replication = l.defaultReplication()
 	all, rules := l.entries(), l.rulesAt(nil)
 	l.checkReferences(all)
-	files := map[string]holdfast.File{}
+	l.contents = map[string]holdfast.File{}
 	for _, e := range all {
-		e.convert(files)
+		e.convert()
 		validate.Service(e.rules(), &e.spec)
 		out.Deployment.Services = append(out.Deployment.Services, e.spec)
 		out.defaulted[e.name] = e.defaulted
@@ -47,8 +46,8 @@ func (l *loading) convert() *Project {
 	validate.ReplicatedVolumes(rules, &out.Deployment)
 	validate.Keyspaces(rules, &out.Deployment)
 	validate.Databases(rules, &out.Deployment)
-	for _, key := range sortedKeys(files) {
-		out.Deployment.Files = append(out.Deployment.Files, files[key])
+	for _, key := range sortedKeys(l.contents) {
+		out.Deployment.Files = append(out.Deployment.Files, l.contents[key])
 	}
 	if len(l.problems) == 0 { // the parts were checked with line numbers; this is the server's full check
 		validate.Deployment(rules, &out.Deployment)
@@ -56,8 +55,8 @@ func (l *loading) convert() *Project {
 	return out
 }
 
-// convert fills in the entry's Spec. Content of secrets and configs is added to files by name and digest.
-func (e *entry) convert(files map[string]holdfast.File) {
+// convert fills in the entry's Spec.
+func (e *entry) convert() {
 	if e.c.Provider != nil {
 		return // rejected by the key table
 	}
@@ -67,18 +66,18 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.x = e.extension()
 	e.image()
 	if e.x.Static != nil {
-		e.convertStatic(files)
+		e.convertStatic()
 		return
 	}
 	e.process()
 	e.security()
 	e.resources()
 	e.mounts()
-	e.fileMounts(files)
+	e.fileMounts()
 	e.network()
 	e.ports()
-	e.routes(files)
-	e.traefik(files)
+	e.routes()
+	e.traefik()
 	e.uncloud()
 	e.health()
 	e.database()
@@ -122,7 +121,6 @@ func (e *entry) dependencies() {
 			Service: name, Condition: condition, Restart: dep.Restart, Optional: !dep.Required,
 		})
 	}
-	slices.SortFunc(e.spec.DependsOn, func(a, b holdfast.Dependency) int { return cmp.Compare(a.Service, b.Service) })
 }
 
 var conditions = map[string]string{

@@ -29,16 +29,13 @@ func (e *entry) readDatabase(r *reader) *holdfast.DatabaseSpec {
 
 // readBackup reads x-holdfast.database.backup. Credentials is the name of a secret until entry.database resolves it.
 func (e *entry) readBackup(r *reader) *holdfast.BackupSpec {
-	v, ok := r.get("backup")
-	if !ok {
+	o := r.section("backup")
+	if o == nil {
 		return nil
 	}
-	o := e.read(r.at("backup"), v)
 	defer o.done()
-	b := &holdfast.BackupSpec{To: o.text("to"), Credentials: o.text("credentials"), Every: o.duration("every", holdfast.Duration(24*time.Hour), false), Keep: defaultKeep}
-	if n, ok := o.number("keep", 1, validate.MaxSnapshots); ok {
-		b.Keep = n
-	}
+	b := &holdfast.BackupSpec{To: o.text("to"), Credentials: o.text("credentials"), Every: o.duration("every", holdfast.Duration(24*time.Hour), false)}
+	b.Keep = o.numberOr("keep", 1, validate.MaxSnapshots, defaultKeep)
 	if _, several := o.m["recipient"].([]any); several {
 		b.Recipients = o.texts("recipient")
 	} else if one := o.text("recipient"); one != "" {

@@ -151,7 +151,7 @@ func (e *entry) updates() {
 		Order: order, Parallelism: defaultParallelism, Monitor: defaultMonitor, FailureAction: "rollback",
 	})
 	back := e.spec.Update
-	e.canary()
+	e.spec.Update.Canary = e.x.Canary
 	back.FailureAction, back.Parallelism, back.Delay, back.MaxFailureRatio = "pause", 0, 0, 0
 	e.spec.Rollback = e.update("rollback_config", d.RollbackConfig, back)
 }
@@ -213,10 +213,7 @@ func (e *entry) placement() {
 }
 
 func (e *entry) logging() {
-	c, out := e.c.Logging, &e.spec.Logging
-	if c == nil {
-		c = &types.LoggingConfig{}
-	}
+	c, out := cmp.Or(e.c.Logging, &types.LoggingConfig{}), &e.spec.Logging
 	options := c.Options
 	out.Driver = c.Driver
 	if !slices.Contains([]string{"", "json-file", "local", "none"}, c.Driver) {

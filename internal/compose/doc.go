@@ -9,6 +9,6 @@
 //   - All defaults are filled in. See Defaults.
 //   - Each service's kind is declared, or inferred with a reason.
 //
-// Within the module, it may import only package holdfast, internal/validate and
+// Within the module, it may import only package holdfast, internal/validate, internal/sys and
 // internal/plan/autoscale.
 package compose

@@ -84,11 +84,10 @@ func (e *entry) localPath(where []any, name string) string {
 }
 
 func (e *entry) readHealth(r *reader, x *extension) {
-	v, ok := r.get("health")
-	if !ok {
+	h := r.section("health")
+	if h == nil {
 		return
 	}
-	h := e.read(r.at("health"), v)
 	if p, ok := h.get("readiness"); ok {
 		x.Readiness = e.probe(h.at("readiness"), p, defaultReadyInterval)
 	}
@@ -135,15 +134,9 @@ func (e *entry) probe(where []any, v any, interval holdfast.Duration) *holdfast.
 
 func (e *entry) httpProbe(where []any, v any) *holdfast.HTTPProbe {
 	r := e.read(where, v)
-	p := &holdfast.HTTPProbe{Path: "/"}
+	defer r.done()
 	port, _ := r.number("port", 1, 65535)
-	p.Port = uint16(port)
-	if text := r.text("path"); text != "" {
-		p.Path = text
-	}
-	p.Host = r.text("host")
-	r.done()
-	return p
+	return &holdfast.HTTPProbe{Port: uint16(port), Path: cmp.Or(r.text("path"), "/"), Host: r.text("host")}
 }
 
 // execProbe reads a command. A string is run by the shell, and a list is run directly.
@@ -252,11 +245,10 @@ var (
 )
 
 func (e *entry) readDebian(r *reader) *holdfast.DebianSource {
-	v, ok := r.get("debian")
-	if !ok {
+	o := r.section("debian")
+	if o == nil {
 		return nil
 	}
-	o := e.read(r.at("debian"), v)
 	d := &holdfast.DebianSource{Packages: o.texts("packages"), Suite: e.readSuite(o), Variant: o.text("variant"), Run: o.texts("run")}
 	if len(d.Packages) == 0 {
 		e.bad(o.at("packages"), "needs at least one package")
@@ -276,12 +268,11 @@ func (e *entry) readDebian(r *reader) *holdfast.DebianSource {
 
 // debianCopy reads a mapping from paths in the image to local paths.
 func (e *entry) debianCopy(o *reader) map[string]string {
-	v, ok := o.get("copy")
-	if !ok {
+	r := o.section("copy")
+	if r == nil {
 		return nil
 	}
 	out := map[string]string{}
-	r := e.read(o.at("copy"), v)
 	for _, target := range sortedKeys(r.m) {
 		source := r.text(target)
 		if !path.IsAbs(target) || path.Clean(target) == "/" {
@@ -301,12 +292,11 @@ func (e *entry) debianCopy(o *reader) map[string]string {
 }
 
 func (e *entry) debianUsers(o *reader) map[string]int {
-	v, ok := o.get("users")
-	if !ok {
+	r := o.section("users")
+	if r == nil {
 		return nil
 	}
 	out := map[string]int{}
-	r := e.read(o.at("users"), v)
 	for _, name := range sortedKeys(r.m) {
 		uid, _ := r.number(name, 1, 65534)
 		if !userName.MatchString(name) {

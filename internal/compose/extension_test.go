@@ -474,7 +474,7 @@ func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 			t.Errorf("no case uses the schema's key %s", name)
 		}
 	}
-	for _, m := range regexp.MustCompile(`\.(?:text|flag|number|duration|texts|get|pattern|methods|conditions|edits|fields|prefixes|size)\("([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
+	for _, m := range regexp.MustCompile(`\.(?:text|flag|number|numberOr|duration|texts|get|section|pattern|methods|conditions|edits|fields|prefixes|size)\("([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
 		if !known[m[1]] && !slices.Contains(laterRouteKeys, m[1]) {
 			t.Errorf("the decoder reads %s, which the schema does not have", m[1])
 		}

@@ -15,17 +15,17 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// fileMounts turns secrets and configs into Spec.Files and their content into files.
-func (e *entry) fileMounts(files map[string]holdfast.File) {
+// fileMounts turns secrets and configs into Spec.Files.
+func (e *entry) fileMounts() {
 	for i, s := range e.c.Secrets {
-		e.fileMount(files, "secrets", i, types.FileReferenceConfig(s), secretDir)
+		e.fileMount("secrets", i, types.FileReferenceConfig(s), secretDir)
 	}
 	for i, c := range e.c.Configs {
-		e.fileMount(files, "configs", i, types.FileReferenceConfig(c), configDir)
+		e.fileMount("configs", i, types.FileReferenceConfig(c), configDir)
 	}
 }
 
-func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref types.FileReferenceConfig, dir string) {
+func (e *entry) fileMount(key string, i int, ref types.FileReferenceConfig, dir string) {
 	where := at(key, i)
 	secret := key == "secrets"
 	object, ok := e.fileObject(secret, ref.Source)
@@ -34,17 +34,13 @@ func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref
 			didYouMean(ref.Source, e.fileNames(secret)))
 		return
 	}
-	m := holdfast.FileMount{Name: ref.Source, Secret: secret, Mode: defaultFileMode, Target: ref.Target}
+	m := holdfast.FileMount{Name: ref.Source, Secret: secret, Mode: defaultFileMode, Target: cmp.Or(ref.Target, ref.Source)}
 	if object.External {
 		m.External = cmp.Or(object.Name, ref.Source)
 	} else if data, ok := e.content(keyPath{key, ref.Source}, object, secret); ok {
-		m.Digest = fmt.Sprintf("sha256:%x", sha256.Sum256(data))
-		files[m.Name+"\x00"+m.Digest] = holdfast.File{App: e.project.Name, Name: m.Name, Secret: secret, Digest: m.Digest, Data: data}
+		m.Digest = e.addFile(m.Name, data, secret).Digest
 	} else {
 		return
-	}
-	if m.Target == "" {
-		m.Target = ref.Source
 	}
 	if !strings.HasPrefix(m.Target, "/") {
 		m.Target = dir + m.Target
@@ -57,6 +53,13 @@ func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref
 		m.Mode |= uint32(info.Mode()) & 0o111 // keep scripts executable
 	}
 	e.spec.Files = append(e.spec.Files, m)
+}
+
+// addFile adds content to the deployment. Gateways may read it if name starts with holdfast.GatewayFile.
+func (l *loading) addFile(name string, data []byte, secret bool) *holdfast.FileRef {
+	digest := fmt.Sprintf("sha256:%x", sha256.Sum256(data))
+	l.contents[name+"\x00"+digest] = holdfast.File{App: l.project.Name, Name: name, Secret: secret, Digest: digest, Data: data}
+	return &holdfast.FileRef{Name: name, Digest: digest}
 }
 
 func (e *entry) id(where []any, text string) int {

@@ -97,8 +97,7 @@ func (l *loading) parse(name, file, dir string, data []byte, as role, env map[st
 		}
 		if err != nil {
 			line, reason := yamlError(err)
-			l.problems = append(l.problems, Problem{File: name, Line: line, Reason: reason, Kind: holdfast.ErrInvalid})
-			l.broken = true
+			l.unparsable(name, line, reason)
 			return docs
 		}
 		root := &node
@@ -112,18 +111,11 @@ func (l *loading) parse(name, file, dir string, data []byte, as role, env map[st
 			continue
 		}
 		if root.Kind != yaml.MappingNode {
-			l.problems = append(l.problems, Problem{
-				File: name, Line: root.Line, Kind: holdfast.ErrInvalid,
-				Reason: "not a Compose file: the top level must be a mapping with keys such as services",
-			})
-			l.broken = true
+			l.unparsable(name, root.Line, "not a Compose file: the top level must be a mapping with keys such as services")
 			return docs
 		}
 		if line := aliasCycle(root, map[*yaml.Node]int{}); line > 0 {
-			l.problems = append(l.problems, Problem{
-				File: name, Line: line, Kind: holdfast.ErrInvalid, Reason: "not valid YAML: an alias refers to a node that contains it",
-			})
-			l.broken = true
+			l.unparsable(name, line, "not valid YAML: an alias refers to a node that contains it")
 			return docs
 		}
 		docs = append(docs, &document{name: name, file: file, dir: dir, root: root, env: env, role: as})

@@ -16,15 +16,12 @@ const (
 
 // readFleet reads x-holdfast.fleet. Its max is 0 unless the file sets it; see e.fleet.
 func (e *entry) readFleet(x *reader) *holdfast.Fleet {
-	v, ok := x.get("fleet")
-	if !ok {
+	r := x.section("fleet")
+	if r == nil {
 		return nil
 	}
-	r := e.read(x.at("fleet"), v)
 	f := &holdfast.Fleet{SDK: r.text("sdk"), Labels: nonEmpty(r.fields("labels")), Counters: r.counters("counters"), Lists: r.counters("lists")}
-	if f.Size.Buffer, ok = r.number("buffer", 0, validate.MaxReplicas); !ok {
-		f.Size.Buffer = 1
-	}
+	f.Size.Buffer = r.numberOr("buffer", 0, validate.MaxReplicas, 1)
 	f.Size.Min, _ = r.number("min", 0, validate.MaxReplicas)
 	f.Size.Max, _ = r.number("max", 1, validate.MaxReplicas)
 	capacity, _ := r.number("capacity", 1, validate.MaxCount)
@@ -42,17 +39,14 @@ func (e *entry) readFleet(x *reader) *holdfast.Fleet {
 
 // counters reads a mapping from a name to a capacity and, for counters, a count.
 func (r *reader) counters(key string) map[string]holdfast.Counter {
-	v, ok := r.get(key)
-	if !ok {
+	all := r.section(key)
+	if all == nil {
 		return nil
 	}
-	all, out := r.e.read(r.at(key), v), map[string]holdfast.Counter{}
+	out := map[string]holdfast.Counter{}
 	for _, name := range sortedKeys(all.m) {
-		o, count := r.e.read(all.at(name), all.m[name]), 0
-		capacity, given := o.number("capacity", 0, math.MaxInt32)
-		if !given {
-			capacity = holdfast.MaxListCapacity // Agones' default for both
-		}
+		o, count := all.section(name), 0
+		capacity := o.numberOr("capacity", 0, math.MaxInt32, holdfast.MaxListCapacity) // Agones' default for both
 		if key == "counters" {
 			count, _ = o.number("count", 0, math.MaxInt32)
 		}

@@ -39,12 +39,8 @@ func arrows(files []string) string {
 func (l *loading) extendsCycles(doc *document) {
 	told := map[*yaml.Node]bool{}
 	for _, section := range []string{"services", "jobs"} {
-		entries, _, _ := step(doc.root, section, "")
-		if entries == nil || entries.Kind != yaml.MappingNode {
-			continue
-		}
-		for i := 0; i+1 < len(entries.Content); i += 2 {
-			l.extendsCycle(doc, section, entries.Content[i].Value, told)
+		for name := range pairs(child(doc.root, section)) {
+			l.extendsCycle(doc, section, name.Value, told)
 		}
 	}
 }
@@ -53,8 +49,7 @@ func (l *loading) extendsCycle(doc *document, section, name string, told map[*ya
 	var nodes []*yaml.Node
 	names := []string{name}
 	for d, n := doc, name; d != nil; {
-		service, _, _ := step(orEmpty(d.root), section, "")
-		service, _, _ = step(orEmpty(service), n, "")
+		service := child(d.root, section, n)
 		if service == nil || told[service] {
 			return
 		}
@@ -77,19 +72,11 @@ func (l *loading) extendsCycle(doc *document, section, name string, told map[*ya
 	}
 	at := keyPath{section, name, "extends"}
 	pos := l.files.find(at, "")
-	l.fileProblem(doc, pos.line, at, holdfast.ErrInvalid, "extends itself: "+strings.Join(names, " → "))
-	l.broken = true
-}
-
-func orEmpty(n *yaml.Node) *yaml.Node {
-	if n == nil {
-		return &yaml.Node{}
-	}
-	return n
+	l.fatal(doc, pos.line, at, holdfast.ErrInvalid, "extends itself: "+strings.Join(names, " → "))
 }
 
 func (l *loading) followIncludes(doc *document, seen map[string]bool) {
-	list, _, _ := step(doc.root, "include", "")
+	list := child(doc.root, "include")
 	if list == nil || list.Kind != yaml.SequenceNode {
 		return
 	}
@@ -99,9 +86,8 @@ func (l *loading) followIncludes(doc *document, seen map[string]bool) {
 		for j, p := range paths {
 			p = substitute(p, doc.env)
 			if remote(p) {
-				l.fileProblem(doc, item.Line, in, holdfast.ErrUnsupported,
+				l.fatal(doc, item.Line, in, holdfast.ErrUnsupported,
 					fmt.Sprintf("%q is not a local file: download it and include the copy", p))
-				l.broken = true
 				continue
 			}
 			abs := absIn(doc.dir, p)
@@ -109,8 +95,7 @@ func (l *loading) followIncludes(doc *document, seen map[string]bool) {
 				dir = includeDir(doc, substitute(dir, doc.env), abs)
 			}
 			if chain := append(slices.Clone(doc.chain), doc.file); slices.Contains(chain, abs) {
-				l.fileProblem(doc, item.Line, in, holdfast.ErrInvalid, "the file includes itself: "+arrows(append(chain, abs)))
-				l.broken = true
+				l.fatal(doc, item.Line, in, holdfast.ErrInvalid, "the file includes itself: "+arrows(append(chain, abs)))
 				continue
 			}
 			if key := doc.file + "\x00" + abs; !seen[key] {
@@ -124,8 +109,7 @@ func (l *loading) followIncludes(doc *document, seen map[string]bool) {
 func (l *loading) include(doc *document, line int, in keyPath, abs, dir string, envFiles []string) {
 	data, err := readSource(abs, nil)
 	if err != nil {
-		l.fileProblem(doc, line, in, holdfast.ErrInvalid, missing("file to include", abs, err))
-		l.broken = true
+		l.fatal(doc, line, in, holdfast.ErrInvalid, missing("file to include", abs, err))
 		return
 	}
 	env := l.includeEnv(doc, line, in, dir, envFiles)
@@ -133,7 +117,8 @@ func (l *loading) include(doc *document, line int, in keyPath, abs, dir string, 
 	for _, d := range docs {
 		d.chain = append(slices.Clone(doc.chain), doc.file)
 	}
-	l.files.docs = append(l.files.docs, reversed(docs)...)
+	slices.Reverse(docs)
+	l.files.docs = append(l.files.docs, docs...)
 }
 
 // includeEnv is the environment that an included file is interpolated with.
@@ -147,18 +132,12 @@ func (l *loading) includeEnv(doc *document, line int, in keyPath, dir string, fi
 	if len(files) == 0 && isFile(filepath.Join(dir, ".env")) {
 		found = []string{filepath.Join(dir, ".env")}
 	}
-	env := maps.Clone(doc.env)
-	more, err := dotenv.GetEnvFromFile(env, found)
+	env, err := dotenv.GetEnvFromFile(doc.env, found)
 	if err != nil {
-		l.fileProblem(doc, line, in.at("env_file"), holdfast.ErrInvalid, plainError(err))
-		l.broken = true
-		return env
+		l.fatal(doc, line, in.at("env_file"), holdfast.ErrInvalid, plainError(err))
+		return doc.env
 	}
-	for k, v := range more {
-		if _, ok := env[k]; !ok {
-			env[k] = v
-		}
-	}
+	maps.Copy(env, doc.env)
 	return env
 }
 
@@ -174,20 +153,14 @@ func includeItem(item *yaml.Node) (paths []string, dir string, envFiles []string
 	if item.Kind == yaml.ScalarNode {
 		return []string{item.Value}, "", nil
 	}
-	if n, _, _ := step(item, "path", ""); n != nil {
-		paths = scalars(n)
-	}
-	if n, _, _ := step(item, "project_directory", ""); n != nil {
-		dir = n.Value
-	}
-	if n, _, _ := step(item, "env_file", ""); n != nil {
-		envFiles = scalars(n)
-	}
-	return paths, dir, envFiles
+	return scalars(child(item, "path")), valueOf(child(item, "project_directory")), scalars(child(item, "env_file"))
 }
 
-// scalars returns a scalar, or the scalars of a list.
+// scalars returns a scalar, or the scalars of a list. n may be nil.
 func scalars(n *yaml.Node) []string {
+	if n == nil {
+		return nil
+	}
 	if n.Kind == yaml.ScalarNode {
 		return []string{n.Value}
 	}
@@ -203,12 +176,8 @@ func scalars(n *yaml.Node) []string {
 // followExtends parses the files that services of doc extend, and checks that what is extended is there.
 func (l *loading) followExtends(doc *document, hops int) {
 	for _, section := range []string{"services", "jobs"} {
-		entries, _, _ := step(doc.root, section, "")
-		if entries == nil || entries.Kind != yaml.MappingNode {
-			continue
-		}
-		for i := 0; i+1 < len(entries.Content); i += 2 {
-			l.followExtend(doc, section, entries.Content[i].Value, deref(entries.Content[i+1]), hops)
+		for name, service := range pairs(child(doc.root, section)) {
+			l.followExtend(doc, section, name.Value, deref(service), hops)
 		}
 	}
 }
@@ -227,31 +196,24 @@ func (l *loading) followExtend(doc *document, section, name string, service *yam
 	docs := append([]*document{doc}, l.files.docs...)
 	if file != "" {
 		if remote(file) {
-			l.fileProblem(doc, line, at, holdfast.ErrUnsupported, fmt.Sprintf("%q is not a local file: download it and refer to the copy", file))
-			l.broken = true
+			l.fatal(doc, line, at, holdfast.ErrUnsupported, fmt.Sprintf("%q is not a local file: download it and refer to the copy", file))
 			return
 		}
 		abs := absIn(doc.dir, file)
 		var err error
 		if docs, err = l.extendedFile(doc, abs, hops); err != nil {
-			l.fileProblem(doc, line, at, holdfast.ErrInvalid, missing("file to extend from", abs, err))
-			l.broken = true
+			l.fatal(doc, line, at, holdfast.ErrInvalid, missing("file to extend from", abs, err))
 			return
 		}
 	}
-	for _, d := range docs {
-		if found, _, _ := step(d.root, section, ""); found != nil {
-			if s, _, _ := step(found, base, ""); s != nil {
-				return
-			}
-		}
+	if slices.ContainsFunc(docs, func(d *document) bool { return child(d.root, section, base) != nil }) {
+		return
 	}
 	where := ""
 	if file != "" {
 		where = " in " + file
 	}
-	l.fileProblem(doc, line, at, holdfast.ErrInvalid, fmt.Sprintf("no service %q%s to extend", base, where))
-	l.broken = true
+	l.fatal(doc, line, at, holdfast.ErrInvalid, fmt.Sprintf("no service %q%s to extend", base, where))
 }
 
 func (l *loading) extendedFile(from *document, abs string, hops int) ([]*document, error) {

@@ -15,7 +15,7 @@ import (
 func (e *entry) health() {
 	if h := e.c.HealthCheck; h != nil {
 		if p := e.healthcheck(h); p != nil {
-			e.spec.Health = holdfast.Health{Readiness: p, Liveness: clonePtr(p)}
+			e.spec.Health = holdfast.Health{Readiness: p, Liveness: new(*p)}
 		} else {
 			e.spec.Health.Disabled = true
 		}
@@ -26,11 +26,6 @@ func (e *entry) health() {
 	if e.x.Liveness != nil {
 		e.spec.Health.Liveness = e.x.Liveness
 	}
-}
-
-func clonePtr[T any](p *T) *T {
-	v := *p
-	return &v
 }
 
 // healthcheck reads the healthcheck section. Without a test, it adjusts the image's check, which
@@ -109,7 +104,7 @@ func ImageHealth(c v1.Config) holdfast.Health {
 	if p.Retries <= 0 {
 		p.Retries = defaultRetries
 	}
-	return holdfast.Health{Readiness: &p, Liveness: clonePtr(&p)}
+	return holdfast.Health{Readiness: &p, Liveness: new(p)}
 }
 
 // deadline is how long a new replica may take to become ready.

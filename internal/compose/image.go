@@ -113,10 +113,7 @@ func (e *entry) pullPolicy() {
 		}
 		p = "never"
 	case "refresh":
-		if refresh == "" {
-			refresh = "24h"
-		}
-		p = "every_" + refresh
+		p = "every_" + cmp.Or(refresh, "24h")
 	}
 	if d, ok := strings.CutPrefix(p, "every_"); ok {
 		if n, err := parseDuration(d); err != nil || n < holdfast.Duration(time.Second) {
@@ -163,13 +160,9 @@ func (e *entry) build(b *types.BuildConfig) *holdfast.BuildSource {
 		out.Platform = e.opt.Platform()
 	}
 	for name, value := range b.Args {
-		if value == nil {
-			continue
+		if value != nil {
+			out.Args = cloneWith(out.Args, name, *value)
 		}
-		if out.Args == nil {
-			out.Args = map[string]string{}
-		}
-		out.Args[name] = *value
 	}
 	for _, host := range sortedKeys(b.ExtraHosts) {
 		for _, ip := range b.ExtraHosts[host] {

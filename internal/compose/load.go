@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/compose-spec/compose-go/v2/types"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -102,17 +103,18 @@ type loading struct {
 	// cutPaths are the invalid paths removed before merging. Their absence from the merged model is
 	// not reported again.
 	cutPaths []string
-	cuts     []cut
-	checking *checker // set while a document is checked
+	cuts     []*yaml.Node // the invalid nodes of the main files
+	checking *checker     // set while a document is checked
 	// model is the merged files in compose-go's canonical form, before normalization adds defaults.
 	model   map[string]any
 	refused Problems       // refused keys, including those of inactive services
-	remarks []remark       // noted keys, including those of inactive services
+	remarks []Note         // noted keys, including those of inactive services
 	project *types.Project // nil when merging failed
 	// expanded holds the volumes that a templated one stands for, by its key and then by theirs.
 	expanded map[string]map[string]holdfast.Volume
 
-	replication holdfast.Replication // the default of the volumes
+	replication holdfast.Replication     // the default of the volumes
+	contents    map[string]holdfast.File // of the secrets and configs that are used, by name and digest
 }
 
 // has reports whether the files set the key at p.

@@ -1,7 +1,9 @@
 package compose
 
 import (
+	"iter"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -59,19 +61,11 @@ func (f *files) descend(doc *document, p keyPath, hint string, hops int) match {
 		return m
 	}
 	for _, base := range f.bases(doc, service) {
-		if b := f.descend(base.doc, keyPath{p[0], base.service}.at(anys(p[2:])...), hint, hops+1); b.depth > m.depth {
+		if b := f.descend(base.doc, append(keyPath{p[0], base.service}, p[2:]...), hint, hops+1); b.depth > m.depth {
 			m = b
 		}
 	}
 	return m
-}
-
-func anys(p keyPath) []any {
-	out := make([]any, len(p))
-	for i, part := range p {
-		out[i] = part
-	}
-	return out
 }
 
 type base struct {
@@ -97,20 +91,11 @@ func (f *files) bases(doc *document, service *yaml.Node) []base {
 
 // extendsOf reads a service's extends key.
 func extendsOf(service *yaml.Node) (file, name string) {
-	node, _, _ := step(service, "extends", "")
-	if node == nil {
-		return "", ""
-	}
-	if node.Kind == yaml.ScalarNode {
+	node := child(service, "extends")
+	if node != nil && node.Kind == yaml.ScalarNode {
 		return "", node.Value
 	}
-	if n, _, _ := step(node, "service", ""); n != nil {
-		name = n.Value
-	}
-	if n, _, _ := step(node, "file", ""); n != nil {
-		file = n.Value
-	}
-	return file, name
+	return valueOf(child(node, "file")), valueOf(child(node, "service"))
 }
 
 func absIn(dir, file string) string {
@@ -118,6 +103,33 @@ func absIn(dir, file string) string {
 		return filepath.Clean(file)
 	}
 	return filepath.Join(dir, file)
+}
+
+// child returns the node at a path below node, or nil. node may be nil.
+func child(node *yaml.Node, path ...string) *yaml.Node {
+	for _, part := range path {
+		node, _, _ = step(node, part, "")
+	}
+	return node
+}
+
+// valueOf returns the text of a node, or "" if it is nil.
+func valueOf(node *yaml.Node) string {
+	if node == nil {
+		return ""
+	}
+	return node.Value
+}
+
+// pairs yields the keys and values of a mapping. It yields nothing for any other node, or nil.
+func pairs(node *yaml.Node) iter.Seq2[*yaml.Node, *yaml.Node] {
+	return func(yield func(key, value *yaml.Node) bool) {
+		for i := 0; node != nil && node.Kind == yaml.MappingNode && i+1 < len(node.Content); i += 2 {
+			if !yield(node.Content[i], node.Content[i+1]) {
+				return
+			}
+		}
+	}
 }
 
 // step returns the child of node named by part, and its line.
@@ -138,19 +150,19 @@ func step(node *yaml.Node, part, hint string) (child *yaml.Node, line int, sure 
 // mapStep looks up a key in a mapping, and then in the mappings merged into it. merged holds those
 // already visited.
 func mapStep(node *yaml.Node, key string, merged map[*yaml.Node]bool) (*yaml.Node, int, bool) {
-	for i := 0; i+1 < len(node.Content); i += 2 {
-		if node.Content[i].Value == key {
-			return deref(node.Content[i+1]), node.Content[i].Line, false
+	for name, value := range pairs(node) {
+		if name.Value == key {
+			return deref(value), name.Line, false
 		}
 	}
-	for i := 0; i+1 < len(node.Content); i += 2 {
-		if node.Content[i].Value != "<<" {
+	for name, value := range pairs(node) {
+		if name.Value != "<<" {
 			continue
 		}
 		if merged == nil {
 			merged = map[*yaml.Node]bool{node: true}
 		}
-		if child, line := mergeStep(deref(node.Content[i+1]), key, merged); child != nil {
+		if child, line := mergeStep(deref(value), key, merged); child != nil {
 			return child, line, false
 		}
 	}
@@ -218,12 +230,7 @@ func contains(node *yaml.Node, text string, depth int) bool {
 	if node.Kind == yaml.ScalarNode {
 		return strings.Contains(node.Value, text)
 	}
-	for _, c := range node.Content {
-		if contains(c, text, depth+1) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(node.Content, func(c *yaml.Node) bool { return contains(c, text, depth+1) })
 }
 
 func deref(node *yaml.Node) *yaml.Node {

@@ -16,7 +16,7 @@ import (
 // a location.
 func (l *loading) merge(ctx context.Context) {
 	var err error
-	quietly(func(w string) { l.warn(w) }, func() { err = l.mergeWith(ctx, l.options) })
+	quietly(l.warn, func() { err = l.mergeFiles(ctx) })
 	if err == nil || ctx.Err() != nil {
 		return
 	}
@@ -51,14 +51,14 @@ func (l *loading) projectName() (string, bool) {
 
 func baseName(dir string) string { return dir[strings.LastIndexByte(dir, '/')+1:] }
 
-func (l *loading) mergeWith(ctx context.Context, options func(*loader.Options)) (err error) {
+func (l *loading) mergeFiles(ctx context.Context) (err error) {
 	defer func() {
 		// compose-go's type assertions can panic on input that its schema allows
 		if r := recover(); r != nil {
 			err = fmt.Errorf("the files cannot be merged: %v", r)
 		}
 	}()
-	model, err := loader.LoadModelWithContext(ctx, l.details, options)
+	model, err := loader.LoadModelWithContext(ctx, l.details, l.options)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (l *loading) mergeWith(ctx context.Context, options func(*loader.Options)) 
 	if model, err = loader.Normalize(model, l.details.Environment); err != nil {
 		return err
 	}
-	opts := loader.ToOptions(&l.details, []func(*loader.Options){options})
+	opts := loader.ToOptions(&l.details, []func(*loader.Options){l.options})
 	opts.SetProjectName(name, true)
 	l.project, err = loader.ModelToProject(model, opts, l.details)
 	return err
@@ -135,22 +135,10 @@ func (l *loading) mergeProblem(err error) {
 		l.invalid(parsePath(m[1]), "", "%s", text)
 		return
 	}
-	doc := l.files.docs
-	name := ""
-	if len(doc) > 0 {
-		name = doc[0].name
-	}
-	l.problems = append(l.problems, Problem{File: name, Reason: text, Kind: holdfast.ErrInvalid})
+	l.problems = append(l.problems, Problem{File: l.files.docs[0].name, Reason: text, Kind: holdfast.ErrInvalid})
 }
 
 // parsePath reads a path as compose-go writes it: services.web.ports.0, services[web].cpus, services.web.ports.[].
 func parsePath(text string) keyPath {
-	text = strings.NewReplacer("[", ".", "]", "").Replace(text)
-	var p keyPath
-	for part := range strings.SplitSeq(text, ".") {
-		if part != "" {
-			p = append(p, part)
-		}
-	}
-	return p
+	return strings.FieldsFunc(strings.ReplaceAll(text, "]", ""), func(r rune) bool { return r == '.' || r == '[' })
 }

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/template"
@@ -79,7 +77,7 @@ func (p *Project) Variables(ctx context.Context) ([]Variable, error) {
 	}
 	found := template.ExtractVariables(model, template.DefaultPattern)
 	var out []Variable
-	for _, name := range slices.Sorted(maps.Keys(found)) {
+	for _, name := range sortedKeys(found) {
 		v := found[name]
 		out = append(out, Variable{name, v.Required, v.DefaultValue, v.PresenceValue})
 	}

@@ -41,9 +41,14 @@ func (e *entry) mount(where []any, v types.ServiceVolumeConfig) holdfast.Mount {
 	case "bind":
 		e.bindMount(where, v, &m)
 	case "tmpfs":
-		tmpfsMount(v, &m)
+		if v.Tmpfs != nil {
+			m.SizeBytes, m.FileMode = int64(v.Tmpfs.Size), v.Tmpfs.Mode
+		}
 	case "image":
-		imageMount(v, &m)
+		m.ReadOnly = true
+		if v.Image != nil {
+			m.Subpath = cleanPath(v.Image.SubPath)
+		}
 	}
 	for _, o := range []struct {
 		key, kind string
@@ -127,20 +132,6 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 		}
 	default:
 		e.bad(append(where, "bind", "recursive"), "unknown value %q: use enabled, disabled, writable or readonly", b.Recursive)
-	}
-}
-
-func tmpfsMount(v types.ServiceVolumeConfig, m *holdfast.Mount) {
-	if v.Tmpfs == nil {
-		return
-	}
-	m.SizeBytes, m.FileMode = int64(v.Tmpfs.Size), v.Tmpfs.Mode
-}
-
-func imageMount(v types.ServiceVolumeConfig, m *holdfast.Mount) {
-	m.ReadOnly = true
-	if v.Image != nil {
-		m.Subpath = cleanPath(v.Image.SubPath)
 	}
 }
 

@@ -6,12 +6,14 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/cli"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
+
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -95,10 +97,10 @@ func (l *loading) read(names []string) error {
 		before := len(l.problems)
 		docs := l.parse(displayName(name), abs, l.dir, data, mainFile, l.env)
 		if len(docs) == 0 && len(l.problems) == before {
-			l.problems = append(l.problems, Problem{File: displayName(name), Reason: "the file is empty", Kind: holdfast.ErrInvalid})
-			l.broken = true
+			l.unparsable(displayName(name), 0, "the file is empty")
 		}
-		l.files.docs = append(reversed(docs), l.files.docs...)
+		slices.Reverse(docs)
+		l.files.docs = append(docs, l.files.docs...)
 	}
 	if len(l.opt.Override) > 0 {
 		const name = "command line"
@@ -121,17 +123,20 @@ func readError(name string, err error) error {
 	return fmt.Errorf("read Compose file %s: %w", displayName(name), err)
 }
 
-func reversed(docs []*document) []*document {
-	out := make([]*document, 0, len(docs))
-	for i := len(docs) - 1; i >= 0; i-- {
-		out = append(out, docs[i])
-	}
-	return out
-}
-
 // fileProblem records a problem at a known line.
 func (l *loading) fileProblem(doc *document, line int, at keyPath, kind error, reason string) {
 	l.problems = append(l.problems, Problem{File: doc.name, Line: line, Path: at.String(), Reason: reason, Kind: kind})
+}
+
+// fatal is like fileProblem, for a problem that prevents merging.
+func (l *loading) fatal(doc *document, line int, at keyPath, kind error, reason string) {
+	l.fileProblem(doc, line, at, kind, reason)
+	l.broken = true
+}
+
+// unparsable records that a file is no Compose file.
+func (l *loading) unparsable(name string, line int, reason string) {
+	l.fatal(&document{name: name}, line, nil, holdfast.ErrInvalid, reason)
 }
 
 // missing describes why a referenced file cannot be read.

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -15,10 +16,7 @@ import (
 
 func (e *entry) ports() {
 	for i, p := range e.c.Ports {
-		hint := p.Published
-		if hint == "" {
-			hint = strconv.FormatUint(uint64(p.Target), 10)
-		}
+		hint := cmp.Or(p.Published, fmt.Sprint(p.Target))
 		if a := addr(p.HostIP); a.Is6() && !a.IsUnspecified() && p.Mode == "host" {
 			e.note(e.at.at("ports", i), hint, "is not published: mode host supports only IPv4")
 			continue

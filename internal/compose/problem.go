@@ -54,6 +54,11 @@ type Note struct {
 
 func (n Note) String() string { return place(n.File, n.Line, n.Path) + n.Message }
 
+// Problem returns n as a problem of the given kind.
+func (n Note) Problem(kind error) Problem {
+	return Problem{File: n.File, Line: n.Line, Path: n.Path, Reason: n.Message, Kind: kind}
+}
+
 // place formats a location, ending in ": ". It returns "" if the location is unknown.
 func place(file string, line int, path string) string {
 	var b strings.Builder
@@ -131,14 +136,18 @@ func (l *loading) unsupported(at keyPath, hint, format string, args ...any) {
 }
 
 func (l *loading) problem(kind error, at keyPath, hint, reason string) {
-	pos := l.files.find(at, hint)
-	l.problems = append(l.problems, Problem{File: pos.file, Line: pos.line, Path: at.String(), Reason: reason, Kind: kind})
+	l.problems = append(l.problems, l.noteAt(at, hint, reason).Problem(kind))
 }
 
 // note records a remark about path.
 func (l *loading) note(at keyPath, hint, format string, args ...any) {
+	l.notes = append(l.notes, l.noteAt(at, hint, fmt.Sprintf(format, args...)))
+}
+
+// noteAt returns a note with the file and line of a path.
+func (l *loading) noteAt(at keyPath, hint, message string) Note {
 	pos := l.files.find(at, hint)
-	l.notes = append(l.notes, Note{File: pos.file, Line: pos.line, Path: at.String(), Message: fmt.Sprintf(format, args...)})
+	return Note{File: pos.file, Line: pos.line, Path: at.String(), Message: message}
 }
 
 // NoteAt returns a note that is located at a key of a service or job. key is dot-separated, and "" for the service itself.

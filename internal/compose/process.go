@@ -27,9 +27,14 @@ func (e *entry) process() {
 	}
 	p.OOMScoreAdj = int(c.OomScoreAdj)
 	p.StopSignal = c.StopSignal
-	if c.StopGracePeriod != nil {
-		p.StopGrace = holdfast.Duration(*c.StopGracePeriod)
-	}
-	fill(e, "process.stopGrace", &p.StopGrace, defaultStopGrace, c.StopGracePeriod != nil)
+	e.stopGrace()
 	e.spec.Hostname, e.spec.Domainname = c.Hostname, c.DomainName
+}
+
+func (e *entry) stopGrace() {
+	p, set := &e.spec.Process, e.c.StopGracePeriod != nil
+	if set {
+		p.StopGrace = holdfast.Duration(*e.c.StopGracePeriod)
+	}
+	fill(e, "process.stopGrace", &p.StopGrace, defaultStopGrace, set)
 }

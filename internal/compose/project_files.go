@@ -44,8 +44,8 @@ func (p *Project) CopyFiles(onNode bool) (images map[string][]byte, _ error) {
 				p.Notes = append(p.Notes, n)
 				continue
 			}
-			problems = append(problems, Problem{File: n.File, Line: n.Line, Path: n.Path, Kind: holdfast.ErrInvalid,
-				Reason: n.Message + "; put the files in the image or a volume, or mount the node's own path with x-holdfast: {copy: false}"})
+			n.Message += "; put the files in the image or a volume, or mount the node's own path with x-holdfast: {copy: false}"
+			problems = append(problems, n.Problem(holdfast.ErrInvalid))
 		}
 	}
 	if problems != nil {

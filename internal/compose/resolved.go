@@ -77,10 +77,8 @@ func Resolved(p *Project) ([]byte, error) {
 		return nil, fmt.Errorf("render app %s: %w", p.Name, err)
 	}
 	dropEmpty(root)
-	if services, _, _ := step(root, "services", ""); services != nil {
-		for i := 0; i+1 < len(services.Content); i += 2 {
-			p.comment(services.Content[i].Value, services.Content[i+1])
-		}
+	for name, service := range pairs(child(root, "services")) {
+		p.comment(name.Value, service)
 	}
 	var out bytes.Buffer
 	for _, n := range p.Notes {
@@ -97,13 +95,13 @@ func Resolved(p *Project) ([]byte, error) {
 // comment marks the defaults of a service, and folds the reason for its kind into a comment.
 func (p *Project) comment(name string, service *yaml.Node) {
 	drop(service, "name")
-	if why, _, _ := step(service, "kindReason", ""); why != nil {
-		if kind, _, _ := step(service, "kind", ""); kind != nil {
+	if why := child(service, "kindReason"); why != nil {
+		if kind := child(service, "kind"); kind != nil {
 			kind.LineComment = "# " + why.Value
 		}
 		drop(service, "kindReason")
 	}
-	if health, _, _ := step(service, "health", ""); health != nil {
+	if health := child(service, "health"); health != nil {
 		trimImageCheck(health)
 		if len(health.Content) == 0 {
 			drop(service, "health")
@@ -111,13 +109,7 @@ func (p *Project) comment(name string, service *yaml.Node) {
 	}
 	for _, path := range p.defaulted[name] {
 		for _, full := range defaultPaths(path) {
-			at := keyPath(strings.Split(full, "."))
-			node := service
-			for _, part := range at {
-				if node != nil {
-					node, _, _ = step(node, part, "")
-				}
-			}
+			node := child(service, strings.Split(full, ".")...)
 			if node != nil && node.Kind == yaml.ScalarNode && node.LineComment == "" {
 				node.LineComment = "# default"
 			}
@@ -128,17 +120,11 @@ func (p *Project) comment(name string, service *yaml.Node) {
 // trimImageCheck removes the unset fields from probes that only adjust the image's health check.
 func trimImageCheck(health *yaml.Node) {
 	for _, name := range []string{"readiness", "liveness"} {
-		probe, _, _ := step(health, name, "")
-		if probe == nil || slices.ContainsFunc([]string{"exec", "http", "tcp"}, func(kind string) bool { n, _, _ := step(probe, kind, ""); return n != nil }) {
+		probe := child(health, name)
+		if probe == nil || slices.ContainsFunc([]string{"exec", "http", "tcp"}, func(kind string) bool { return child(probe, kind) != nil }) {
 			continue
 		}
-		var set []*yaml.Node
-		for i := 0; i+1 < len(probe.Content); i += 2 {
-			if v := probe.Content[i+1].Value; v != "0" && v != "0s" {
-				set = append(set, probe.Content[i], probe.Content[i+1])
-			}
-		}
-		probe.Content = set
+		dropPairs(probe, func(_, value *yaml.Node) bool { return value.Value == "0" || value.Value == "0s" })
 	}
 	dropEmpty(health)
 }
@@ -158,12 +144,18 @@ func defaultPaths(path string) []string {
 }
 
 func drop(mapping *yaml.Node, key string) {
-	for i := 0; i+1 < len(mapping.Content); i += 2 {
-		if mapping.Content[i].Value == key {
-			mapping.Content = slices.Delete(mapping.Content, i, i+2)
-			return
+	dropPairs(mapping, func(name, _ *yaml.Node) bool { return name.Value == key })
+}
+
+// dropPairs removes the pairs of a mapping for which drop returns true.
+func dropPairs(mapping *yaml.Node, drop func(key, value *yaml.Node) bool) {
+	var kept []*yaml.Node
+	for key, value := range pairs(mapping) {
+		if !drop(key, value) {
+			kept = append(kept, key, value)
 		}
 	}
+	mapping.Content = kept
 }
 
 // jsonNode turns the next JSON value into YAML, with keys in their order.
@@ -205,23 +197,12 @@ func jsonNode(dec *json.Decoder) (*yaml.Node, error) {
 
 // dropEmpty removes empty mappings and nulls.
 func dropEmpty(n *yaml.Node) {
-	if n.Kind == yaml.SequenceNode {
-		for _, item := range n.Content {
-			dropEmpty(item)
-		}
-		return
+	for _, item := range n.Content {
+		dropEmpty(item)
 	}
-	if n.Kind != yaml.MappingNode {
-		return
+	if n.Kind == yaml.MappingNode {
+		dropPairs(n, func(_, value *yaml.Node) bool {
+			return value.Tag == "!!null" || value.Kind == yaml.MappingNode && len(value.Content) == 0
+		})
 	}
-	var kept []*yaml.Node
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		value := n.Content[i+1]
-		dropEmpty(value)
-		if value.Tag == "!!null" || value.Kind == yaml.MappingNode && len(value.Content) == 0 {
-			continue
-		}
-		kept = append(kept, n.Content[i], value)
-	}
-	n.Content = kept
 }

@@ -22,17 +22,14 @@ func (e *entry) resources() {
 	r.MemoryLowBytes = int64(c.MemReservation)
 	r.ReservedCPUs = decimal(reserved.NanoCPUs.Value())
 	e.pids(limits)
-	e.cpuTuning()
-	e.memoryTuning()
+	r.CPUShares, r.CPUSet, r.CPUPeriodMicros, r.CPUQuotaMicros = c.CPUShares, c.CPUSet, c.CPUPeriod, c.CPUQuota
+	r.MemorySwapBytes, r.OOMKillDisable = int64(c.MemSwapLimit), c.OomKillDisable
 	e.blkio()
 }
 
 // decimal widens a float32 to the number that was written: 0.1 and not 0.10000000149.
 func decimal(f float32) float64 {
-	v, err := strconv.ParseFloat(strconv.FormatFloat(float64(f), 'g', -1, 32), 64)
-	if err != nil {
-		return float64(f)
-	}
+	v, _ := strconv.ParseFloat(strconv.FormatFloat(float64(f), 'g', -1, 32), 64) // it reads all that FormatFloat writes
 	return v
 }
 
@@ -61,16 +58,6 @@ func (e *entry) pids(limits *types.Resource) {
 	}
 	fill(e, "resources.pids", &pids, defaultPIDs, pids != 0)
 	e.spec.Resources.PIDs = pids
-}
-
-func (e *entry) cpuTuning() {
-	c, r := &e.c, &e.spec.Resources
-	r.CPUShares, r.CPUSet, r.CPUPeriodMicros, r.CPUQuotaMicros = c.CPUShares, c.CPUSet, c.CPUPeriod, c.CPUQuota
-}
-
-func (e *entry) memoryTuning() {
-	c, r := &e.c, &e.spec.Resources
-	r.MemorySwapBytes, r.OOMKillDisable = int64(c.MemSwapLimit), c.OomKillDisable
 }
 
 // blkio turns blkio_config into one list, sorted.

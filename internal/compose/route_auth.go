@@ -2,8 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"net/http"
 	"net/url"
@@ -16,18 +14,18 @@ import (
 
 // auth sets the route's authentication: its own auth key, which may be "off", or else the service's
 // unless the route has basic_auth.
-func (r *routeReader) auth(out *holdfast.Route, service *holdfast.Auth) {
+func (r *reader) auth(out *holdfast.Route, service *holdfast.Auth) {
 	v, own := r.get("auth")
 	switch off := v == "off" || v == false; {
 	case !own && out.BasicAuth == nil:
 		out.Auth = service
 	case own && !off:
-		out.Auth = r.e.readAuth(r.at("auth"), v, r.files)
+		out.Auth = r.e.readAuth(r.at("auth"), v)
 	}
 }
 
 // serviceAuth reads x-holdfast.auth, the default for the service's routes.
-func (e *entry) serviceAuth(x map[string]any, files map[string]holdfast.File) *holdfast.Auth {
+func (e *entry) serviceAuth(x map[string]any) *holdfast.Auth {
 	v, ok := x["auth"]
 	if !ok {
 		return nil
@@ -35,27 +33,27 @@ func (e *entry) serviceAuth(x map[string]any, files map[string]holdfast.File) *h
 	if _, routed := x["route"]; !routed {
 		e.bad(at("x-holdfast", "auth"), "applies only to routed requests: set route as well")
 	}
-	return e.readAuth(at("x-holdfast", "auth"), v, files)
+	return e.readAuth(at("x-holdfast", "auth"), v)
 }
 
-func (e *entry) readAuth(where []any, v any, files map[string]holdfast.File) *holdfast.Auth {
-	r := &routeReader{e.read(where, v), files}
+func (e *entry) readAuth(where []any, v any) *holdfast.Auth {
+	r := e.read(where, v)
 	a := &holdfast.Auth{}
-	if v, ok := r.get("jwt"); ok {
-		a.JWT = (&routeReader{e.read(r.at("jwt"), v), files}).jwt()
+	if o := r.section("jwt"); o != nil {
+		a.JWT = o.jwt()
 	}
-	if v, ok := r.get("api_keys"); ok {
-		a.APIKeys = (&routeReader{e.read(r.at("api_keys"), v), files}).apiKeys()
+	if o := r.section("api_keys"); o != nil {
+		a.APIKeys = o.apiKeys()
 	}
-	if v, ok := r.get("forward"); ok {
-		a.Forward = (&routeReader{e.read(r.at("forward"), v), files}).forward()
+	if o := r.section("forward"); o != nil {
+		a.Forward = o.forward()
 	}
 	r.done()
 	validate.Auth(e.rules(where...), a)
 	return a
 }
 
-func (r *routeReader) jwt() *holdfast.JWTAuth {
+func (r *reader) jwt() *holdfast.JWTAuth {
 	j := &holdfast.JWTAuth{
 		Issuer: r.text("issuer"), Leeway: r.duration("leeway", 0, true), Algorithms: r.texts("algorithms"),
 		Header: r.text("header"), Cookie: r.text("cookie"), Query: r.text("query"), Claims: r.claims(),
@@ -73,7 +71,7 @@ func (r *routeReader) jwt() *holdfast.JWTAuth {
 	return j
 }
 
-func (r *routeReader) algorithms(j *holdfast.JWTAuth) {
+func (r *reader) algorithms(j *holdfast.JWTAuth) {
 	switch {
 	case j.Algorithms != nil && len(j.Algorithms) == 0:
 		r.e.bad(r.at("algorithms"), "is empty: remove it")
@@ -85,11 +83,11 @@ func (r *routeReader) algorithms(j *holdfast.JWTAuth) {
 }
 
 // tokenKeys reads the source of the token verification keys.
-func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
+func (r *reader) tokenKeys(j *holdfast.JWTAuth) {
 	set, isSet := r.get("jwks")
 	_, isSecret := r.m["secret"]
 	if isSecret {
-		j.Secret = r.file(r.reader, "secret", true, func(data []byte) string {
+		j.Secret = r.file("secret", true, func(data []byte) string {
 			return validate.SecretProblem(data, j.Algorithms)
 		})
 	}
@@ -104,7 +102,7 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 		j.URL = text
 		r.resolveKeyService(j)
 	case isText:
-		j.KeySet = r.file(r.reader, "jwks", false, validate.KeySetProblem)
+		j.KeySet = r.file("jwks", false, validate.KeySetProblem)
 	default:
 		j.KeySet = r.inlineKeys(set)
 	}
@@ -112,7 +110,7 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 
 // resolveKeyService makes gateways fetch the key set from another service of the app, if the URL's
 // host names one.
-func (r *routeReader) resolveKeyService(j *holdfast.JWTAuth) {
+func (r *reader) resolveKeyService(j *holdfast.JWTAuth) {
 	u, err := url.Parse(j.URL)
 	if err != nil || u.Scheme != "http" || u.User != nil {
 		return
@@ -136,7 +134,7 @@ func (r *routeReader) resolveKeyService(j *holdfast.JWTAuth) {
 }
 
 // inlineKeys stores a key set written inline in the Compose file as a gateway file.
-func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
+func (r *reader) inlineKeys(v any) *holdfast.FileRef {
 	data, err := json.Marshal(v)
 	problem := "is not a key set"
 	if err == nil {
@@ -146,28 +144,16 @@ func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
 		r.e.bad(r.at("jwks"), "%s: use a JWKS URL, the name of a config, or {keys: [...]}", problem)
 		return nil
 	}
-	return r.addFile("jwks-"+r.e.name, data, false)
-}
-
-// addFile adds data as a File that gateways may read.
-func (r *routeReader) addFile(name string, data []byte, secret bool) *holdfast.FileRef {
-	sum := sha256.Sum256(data)
-	file := holdfast.File{
-		App: r.e.project.Name, Name: holdfast.GatewayFile + name, Secret: secret,
-		Digest: "sha256:" + hex.EncodeToString(sum[:]), Data: data,
-	}
-	r.files[file.Name+"\x00"+file.Digest] = file
-	return &holdfast.FileRef{Name: file.Name, Digest: file.Digest}
+	return r.e.addFile(holdfast.GatewayFile+"jwks-"+r.e.name, data, false)
 }
 
 // claims reads a mapping from a claim to a header's name.
-func (r *routeReader) claims() []holdfast.ClaimHeader {
-	v, ok := r.get("claims")
-	if !ok {
+func (r *reader) claims() []holdfast.ClaimHeader {
+	o := r.section("claims")
+	if o == nil {
 		return nil
 	}
 	var out []holdfast.ClaimHeader
-	o := r.e.read(r.at("claims"), v)
 	for _, claim := range sortedKeys(o.m) {
 		header := http.CanonicalHeaderKey(o.text(claim))
 		out = append(out, holdfast.ClaimHeader{Claim: claim, Header: header})
@@ -175,9 +161,9 @@ func (r *routeReader) claims() []holdfast.ClaimHeader {
 	return out
 }
 
-func (r *routeReader) apiKeys() *holdfast.APIKeyAuth {
+func (r *reader) apiKeys() *holdfast.APIKeyAuth {
 	a := &holdfast.APIKeyAuth{Header: http.CanonicalHeaderKey(cmp.Or(r.text("header"), defaultKeyHeader))}
-	if ref := r.file(r.reader, "keys", true, validate.KeysProblem); ref != nil {
+	if ref := r.file("keys", true, validate.KeysProblem); ref != nil {
 		a.Keys = *ref
 	} else if _, ok := r.m["keys"]; !ok {
 		r.e.bad(r.where, "needs keys: the name of a secret with lines of name:{SHA256}<digest of the key>")
@@ -186,7 +172,7 @@ func (r *routeReader) apiKeys() *holdfast.APIKeyAuth {
 	return a
 }
 
-func (r *routeReader) forward() *holdfast.ForwardAuth {
+func (r *reader) forward() *holdfast.ForwardAuth {
 	f := &holdfast.ForwardAuth{
 		URL: r.text("url"), Headers: r.texts("headers"), Timeout: r.duration("timeout", defaultForwardTimeout, false),
 	}

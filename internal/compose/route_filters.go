@@ -11,31 +11,20 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// transforms reads a route's rewrite, redirect and header edits.
-func (r *routeReader) transforms(out *holdfast.Route) {
-	out.Rewrite = r.rewrite()
-	out.Redirect = r.redirect()
-	out.RequestHeaders = r.edits("request_headers")
-	out.ResponseHeaders = r.edits("response_headers")
-}
-
-func (r *routeReader) rewrite() *holdfast.PathRewrite {
-	v, ok := r.get("rewrite")
-	if !ok {
+func (r *reader) rewrite() *holdfast.PathRewrite {
+	o := r.section("rewrite")
+	if o == nil {
 		return nil
 	}
-	o := r.e.read(r.at("rewrite"), v)
-	rw := &holdfast.PathRewrite{Prefix: o.text("prefix"), Regexp: o.text("regexp"), To: o.text("to")}
-	o.done()
-	return rw
+	defer o.done()
+	return &holdfast.PathRewrite{Prefix: o.text("prefix"), Regexp: o.text("regexp"), To: o.text("to")}
 }
 
-func (r *routeReader) redirect() *holdfast.Redirect {
-	v, ok := r.get("redirect")
-	if !ok {
+func (r *reader) redirect() *holdfast.Redirect {
+	o := r.section("redirect")
+	if o == nil {
 		return nil
 	}
-	o := r.e.read(r.at("redirect"), v)
 	d := &holdfast.Redirect{Scheme: o.text("scheme"), Host: strings.ToLower(o.text("host")), Path: o.text("path")}
 	code, _ := o.number("code", 301, 308)
 	d.Code = cmp.Or(code, 308)
@@ -45,25 +34,22 @@ func (r *routeReader) redirect() *holdfast.Redirect {
 	return d
 }
 
-func (r *routeReader) edits(key string) *holdfast.HeaderEdits {
-	v, ok := r.get(key)
-	if !ok {
+func (r *reader) edits(key string) *holdfast.HeaderEdits {
+	o := r.section(key)
+	if o == nil {
 		return nil
 	}
-	o := r.e.read(r.at(key), v)
-	ed := &holdfast.HeaderEdits{Remove: o.texts("remove"), Set: o.fields("set"), Add: o.fields("add")}
-	o.done()
-	return ed
+	defer o.done()
+	return &holdfast.HeaderEdits{Remove: o.texts("remove"), Set: o.fields("set"), Add: o.fields("add")}
 }
 
 // fields reads a mapping from a header's name to its value.
 func (r *reader) fields(key string) map[string]string {
-	v, ok := r.get(key)
-	if !ok {
+	o := r.section(key)
+	if o == nil {
 		return nil
 	}
 	out := map[string]string{}
-	o := r.e.read(r.at(key), v)
 	for _, name := range sortedKeys(o.m) {
 		out[name] = o.text(name)
 	}
@@ -71,15 +57,14 @@ func (r *reader) fields(key string) map[string]string {
 }
 
 // limits reads a route's access control and limits.
-func (r *routeReader) limits(out *holdfast.Route) {
+func (r *reader) limits(out *holdfast.Route) {
 	out.Allow, out.Deny = r.prefixes("allow"), r.prefixes("deny")
 	out.RateLimit = r.rateLimit()
 	out.BasicAuth = r.basicAuth()
 	out.CORS = r.cors()
 	out.MaxBodyBytes = r.size("max_body", 0)
 	out.Timeout = r.duration("timeout", 0, false)
-	if v, ok := r.get("retries"); ok {
-		o := r.e.read(r.at("retries"), v)
+	if o := r.section("retries"); o != nil {
 		attempts, _ := o.number("attempts", 1, validate.MaxAttempts)
 		percent, _ := o.number("percent", 1, 100)
 		out.Retries = &holdfast.RouteRetries{Attempts: attempts, Percent: percent}
@@ -116,12 +101,11 @@ func (r *reader) size(key string, otherwise int64) int64 {
 	return n
 }
 
-func (r *routeReader) rateLimit() *holdfast.RateLimit {
-	v, ok := r.get("rate_limit")
-	if !ok {
+func (r *reader) rateLimit() *holdfast.RateLimit {
+	o := r.section("rate_limit")
+	if o == nil {
 		return nil
 	}
-	o := r.e.read(r.at("rate_limit"), v)
 	l := &holdfast.RateLimit{By: cmp.Or(o.text("by"), "client"), Header: o.text("header")}
 	l.Requests, _ = o.number("requests", 1, validate.MaxCount)
 	l.Per = o.duration("per", defaultRatePer, false)
@@ -131,16 +115,14 @@ func (r *routeReader) rateLimit() *holdfast.RateLimit {
 	return l
 }
 
-func (r *routeReader) cors() *holdfast.CORS {
-	v, ok := r.get("cors")
-	if !ok {
+func (r *reader) cors() *holdfast.CORS {
+	o := r.section("cors")
+	if o == nil {
 		return nil
 	}
-	o := r.e.read(r.at("cors"), v)
-	c := &holdfast.CORS{
+	defer o.done()
+	return &holdfast.CORS{
 		Origins: o.texts("origins"), Methods: o.methods("methods"), Headers: o.texts("headers"), Expose: o.texts("expose"),
 		Credentials: o.flag("credentials"), MaxAge: o.duration("max_age", 0, false),
 	}
-	o.done()
-	return c
 }

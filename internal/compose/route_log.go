@@ -5,7 +5,7 @@ import (
 )
 
 // accessLog reads the route's access_log. Without it, the gateway's setting applies.
-func (r *routeReader) accessLog(out *holdfast.Route) {
+func (r *reader) accessLog(out *holdfast.Route) {
 	v, ok := r.get("access_log")
 	if !ok {
 		return

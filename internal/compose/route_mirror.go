@@ -6,16 +6,12 @@ import (
 )
 
 // mirror reads the route's mirror target and percentage.
-func (r *routeReader) mirror(out *holdfast.Route) {
-	v, ok := r.get("mirror")
-	if !ok {
+func (r *reader) mirror(out *holdfast.Route) {
+	o := r.section("mirror")
+	if o == nil {
 		return
 	}
-	o := r.e.read(r.at("mirror"), v)
-	m := &holdfast.Mirror{Percent: defaultMirrorPercent}
-	if percent, given := o.number("percent", 1, 100); given {
-		m.Percent = percent
-	}
+	m := &holdfast.Mirror{Percent: o.numberOr("percent", 1, 100, defaultMirrorPercent)}
 	m.Service, m.Port = o.target()
 	validate.Mirror(r.e.rules(o.where...), m, r.e.name)
 	o.done()

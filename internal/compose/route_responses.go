@@ -1,22 +1,16 @@
 package compose
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/holdfast/holdfast/internal/validate"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// responses reads a route's response settings.
-func (r *routeReader) responses(out *holdfast.Route) {
-	out.Compress = r.compress()
-	out.ErrorPages = r.errorPages()
-	out.Maintenance = r.maintenance()
-}
-
 var contentCodings = []string{"zstd", "br", "gzip"}
 
-func (r *routeReader) compress() *holdfast.Compress {
+func (r *reader) compress() *holdfast.Compress {
 	v, ok := r.get("compress")
 	if !ok {
 		return nil
@@ -41,22 +35,21 @@ func (r *routeReader) compress() *holdfast.Compress {
 	return c
 }
 
-func (r *routeReader) errorPages() []holdfast.ErrorPage {
-	v, ok := r.get("error_pages")
-	if !ok {
+func (r *reader) errorPages() []holdfast.ErrorPage {
+	o := r.section("error_pages")
+	if o == nil {
 		return nil
 	}
 	var out []holdfast.ErrorPage
-	o := r.e.read(r.at("error_pages"), v)
 	for _, status := range sortedKeys(o.m) {
-		if ref := r.file(o, status, false, anyContent); ref != nil {
+		if ref := o.file(status, false, anyContent); ref != nil {
 			out = append(out, holdfast.ErrorPage{Status: status, Page: *ref})
 		}
 	}
 	return out
 }
 
-func (r *routeReader) maintenance() *holdfast.Maintenance {
+func (r *reader) maintenance() *holdfast.Maintenance {
 	v, ok := r.get("maintenance")
 	if !ok {
 		return nil
@@ -69,22 +62,18 @@ func (r *routeReader) maintenance() *holdfast.Maintenance {
 	}
 	o := r.e.read(r.at("maintenance"), v)
 	m := &holdfast.Maintenance{Allow: o.prefixes("allow"), RetryAfter: o.duration("retry_after", 0, false)}
-	m.Page = r.file(o, "page", false, anyContent)
+	m.Page = o.file("page", false, anyContent)
 	o.done()
 	return m
 }
 
-func (r *routeReader) basicAuth() *holdfast.BasicAuth {
-	v, ok := r.get("basic_auth")
-	if !ok {
+func (r *reader) basicAuth() *holdfast.BasicAuth {
+	o := r.section("basic_auth")
+	if o == nil {
 		return nil
 	}
-	o := r.e.read(r.at("basic_auth"), v)
-	b := &holdfast.BasicAuth{Realm: o.text("realm")}
-	if b.Realm == "" {
-		b.Realm = r.e.name
-	}
-	if ref := r.file(o, "users", true, validate.UsersProblem); ref != nil {
+	b := &holdfast.BasicAuth{Realm: cmp.Or(o.text("realm"), r.e.name)}
+	if ref := o.file("users", true, validate.UsersProblem); ref != nil {
 		b.Users = *ref
 	} else if _, ok := o.m["users"]; !ok {
 		r.e.bad(o.where, "needs users: the name of a secret with lines of name:hash")
@@ -98,8 +87,8 @@ func anyContent([]byte) string { return "" }
 
 // file reads the name of a config or secret and makes its content available to gateways. problem
 // checks the content, and must not reveal it.
-func (r *routeReader) file(o *reader, key string, secret bool, problem func([]byte) string) *holdfast.FileRef {
-	name := o.text(key)
+func (r *reader) file(key string, secret bool, problem func([]byte) string) *holdfast.FileRef {
+	name := r.text(key)
 	if name == "" {
 		return nil
 	}
@@ -109,7 +98,7 @@ func (r *routeReader) file(o *reader, key string, secret bool, problem func([]by
 	}
 	object, ok := r.e.fileObject(secret, name)
 	if !ok {
-		r.e.bad(o.at(key), "%q is not declared under the top-level %s%s", name, kind, didYouMean(name, r.e.fileNames(secret)))
+		r.e.bad(r.at(key), "%q is not declared under the top-level %s%s", name, kind, didYouMean(name, r.e.fileNames(secret)))
 		return nil
 	}
 	data, ok := r.e.content(keyPath{kind, name}, object, secret)
@@ -117,8 +106,8 @@ func (r *routeReader) file(o *reader, key string, secret bool, problem func([]by
 		return nil
 	}
 	if why := problem(data); why != "" {
-		r.e.bad(o.at(key), "%s %s: %s", strings.TrimSuffix(kind, "s"), name, why)
+		r.e.bad(r.at(key), "%s %s: %s", strings.TrimSuffix(kind, "s"), name, why)
 		return nil
 	}
-	return r.addFile(name, data, secret)
+	return r.e.addFile(holdfast.GatewayFile+name, data, secret)
 }

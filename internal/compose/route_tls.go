@@ -1,16 +1,14 @@
 package compose
 
 import (
-	"crypto/sha256"
 	"crypto/tls"
-	"encoding/hex"
 	"strings"
 
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // tls reads where the certificate of the route's host comes from.
-func (r *routeReader) tls(out *holdfast.Route) {
+func (r *reader) tls(out *holdfast.Route) {
 	v, ok := r.get("tls")
 	if !ok {
 		return
@@ -23,8 +21,8 @@ func (r *routeReader) tls(out *holdfast.Route) {
 	}
 }
 
-func (r *routeReader) tlsOptions(m map[string]any) *holdfast.TLS {
-	in := routeReader{r.e.read(r.at("tls"), m), r.files}
+func (r *reader) tlsOptions(m map[string]any) *holdfast.TLS {
+	in := r.e.read(r.at("tls"), m)
 	defer in.done()
 	var t *holdfast.TLS
 	from, isFrom := in.get("from")
@@ -45,7 +43,7 @@ func (r *routeReader) tlsOptions(m map[string]any) *holdfast.TLS {
 	return t
 }
 
-func (r *routeReader) certSource(key string, v any) *holdfast.TLS {
+func (r *reader) certSource(key string, v any) *holdfast.TLS {
 	switch from := v; from {
 	case "auto", "local":
 		return &holdfast.TLS{From: holdfast.CertSource(from.(string))}
@@ -57,28 +55,25 @@ func (r *routeReader) certSource(key string, v any) *holdfast.TLS {
 }
 
 // certFiles reads a certificate and its key from secrets or configs.
-func (r *routeReader) certFiles(cert, key string) *holdfast.TLS {
+func (r *reader) certFiles(cert, key string) *holdfast.TLS {
 	certData, ok := r.gatewayFile("cert", cert)
 	keyData, keyOK := r.gatewayFile("key", key)
 	if !ok || !keyOK {
 		return nil
 	}
-	if _, err := tls.X509KeyPair(certData.Data, keyData.Data); err != nil {
+	if _, err := tls.X509KeyPair(certData, keyData); err != nil {
 		r.e.bad(r.at("cert"), "%s and %s are not a matching PEM certificate and key: %s", cert, key, strings.TrimPrefix(err.Error(), "tls: "))
 		return nil
 	}
-	for _, f := range []holdfast.File{certData, keyData} {
-		r.files[f.Name+"\x00"+f.Digest] = f
-	}
 	return &holdfast.TLS{
 		From: holdfast.CertFiles,
-		Cert: holdfast.FileRef{Name: certData.Name, Digest: certData.Digest},
-		Key:  holdfast.FileRef{Name: keyData.Name, Digest: keyData.Digest},
+		Cert: *r.e.addFile(holdfast.GatewayFile+cert, certData, true),
+		Key:  *r.e.addFile(holdfast.GatewayFile+key, keyData, true),
 	}
 }
 
 // gatewayFile reads the secret or config called name.
-func (r *routeReader) gatewayFile(key, name string) (holdfast.File, bool) {
+func (r *reader) gatewayFile(key, name string) ([]byte, bool) {
 	secret, kind := true, "secrets"
 	object, ok := r.e.fileObject(true, name)
 	if !ok {
@@ -87,14 +82,7 @@ func (r *routeReader) gatewayFile(key, name string) (holdfast.File, bool) {
 	}
 	if !ok {
 		r.e.bad(r.at(key), "%q is declared neither under the top-level secrets nor configs%s", name, didYouMean(name, r.e.fileNames(true)))
-		return holdfast.File{}, false
+		return nil, false
 	}
-	data, ok := r.e.content(keyPath{kind, name}, object, secret)
-	if !ok {
-		return holdfast.File{}, false
-	}
-	sum := sha256.Sum256(data)
-	return holdfast.File{
-		App: r.e.project.Name, Name: holdfast.GatewayFile + name, Secret: true, Digest: "sha256:" + hex.EncodeToString(sum[:]), Data: data,
-	}, true
+	return r.e.content(keyPath{kind, name}, object, secret)
 }

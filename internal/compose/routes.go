@@ -10,11 +10,10 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// routes reads x-holdfast.route: "host/path", a mapping, or a list of those. It adds the files that
-// routes need to files.
-func (e *entry) routes(files map[string]holdfast.File) {
+// routes reads x-holdfast.route: "host/path", a mapping, or a list of those.
+func (e *entry) routes() {
 	x, _ := e.c.Extensions["x-holdfast"].(map[string]any)
-	e.auth = e.serviceAuth(x, files)
+	e.auth = e.serviceAuth(x)
 	v, ok := x["route"]
 	if !ok {
 		return
@@ -26,14 +25,14 @@ func (e *entry) routes(files map[string]holdfast.File) {
 	}
 	list, isList := v.([]any)
 	if !isList {
-		e.spec.Routes = e.route(where, v, nil, files)
+		e.spec.Routes = e.route(where, v, nil)
 		return
 	}
 	if len(list) == 0 {
 		e.bad(where, "is empty: write host/path, or remove it")
 	}
 	for i, item := range list {
-		e.spec.Routes = e.route(append(where, i), item, e.spec.Routes, files)
+		e.spec.Routes = e.route(append(where, i), item, e.spec.Routes)
 	}
 	slices.SortStableFunc(e.spec.Routes, func(a, b holdfast.Route) int {
 		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PathPrefix, b.PathPrefix))
@@ -41,7 +40,7 @@ func (e *entry) routes(files map[string]holdfast.File) {
 }
 
 // route appends one route to list.
-func (e *entry) route(where []any, v any, list []holdfast.Route, files map[string]holdfast.File) []holdfast.Route {
+func (e *entry) route(where []any, v any, list []holdfast.Route) []holdfast.Route {
 	out := holdfast.Route{}
 	before := len(e.problems)
 	switch v := v.(type) {
@@ -53,7 +52,7 @@ func (e *entry) route(where []any, v any, list []holdfast.Route, files map[strin
 		}
 		out.Auth = e.auth
 	case map[string]any:
-		e.routeKeys(&routeReader{e.read(where, v), files}, &out)
+		e.routeKeys(e.read(where, v), &out)
 	default:
 		e.bad(where, "must be host/path, or a mapping with host, path, port and more")
 		return list
@@ -72,24 +71,23 @@ func (e *entry) route(where []any, v any, list []holdfast.Route, files map[strin
 	return append(list, out)
 }
 
-// routeReader reads the mapping of a route.
-type routeReader struct {
-	*reader
-	files map[string]holdfast.File
-}
-
 // laterRouteKeys are route keys reserved for later versions.
 var laterRouteKeys = []string{"split"}
 
-func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
+func (e *entry) routeKeys(r *reader, out *holdfast.Route) {
 	out.Host, out.PathPrefix, out.Strip = r.text("host"), r.text("path"), r.flag("strip")
 	port, _ := r.number("port", 1, 65535)
 	out.Port = uint16(port)
 	r.match(out)
-	r.transforms(out)
+	out.Rewrite = r.rewrite()
+	out.Redirect = r.redirect()
+	out.RequestHeaders = r.edits("request_headers")
+	out.ResponseHeaders = r.edits("response_headers")
 	r.limits(out)
 	r.auth(out, e.auth)
-	r.responses(out)
+	out.Compress = r.compress()
+	out.ErrorPages = r.errorPages()
+	out.Maintenance = r.maintenance()
 	r.tls(out)
 	r.mirror(out)
 	r.accessLog(out)
@@ -102,7 +100,7 @@ func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
 }
 
 // match reads a route's match conditions.
-func (r *routeReader) match(out *holdfast.Route) {
+func (r *reader) match(out *holdfast.Route) {
 	out.Exact = r.flag("exact")
 	out.Regexp = r.text("regexp")
 	out.Methods = r.methods("methods")
@@ -121,18 +119,17 @@ func (r *reader) methods(key string) []string {
 
 // conditions reads a mapping from a name to a value, {regexp: …} or {} for any value.
 func (r *reader) conditions(key string, canonical func(string) string) []holdfast.RouteCondition {
-	v, ok := r.get(key)
-	if !ok {
+	m := r.section(key)
+	if m == nil {
 		return nil
 	}
 	var out []holdfast.RouteCondition
-	m := r.e.read(r.at(key), v)
 	for _, name := range sortedKeys(m.m) {
 		c := holdfast.RouteCondition{Name: canonical(name)}
 		if text, ok := m.m[name].(string); ok && text != "" {
 			c.Value = text
 		} else {
-			o := r.e.read(m.at(name), m.m[name])
+			o := m.section(name)
 			c.Regexp = o.text("regexp")
 			o.done()
 		}

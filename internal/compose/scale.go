@@ -14,16 +14,12 @@ import (
 
 // scale reads the autoscaling policy in x-holdfast.scale.
 func (e *entry) scale() {
-	x, _ := e.c.Extensions["x-holdfast"].(map[string]any)
-	v, ok := x["scale"]
+	v, ok := e.extensionValue("scale")
 	if !ok {
 		return
 	}
 	r := e.read(at("x-holdfast", "scale"), v)
-	lowest, given := r.number("min", 0, validate.MaxReplicas)
-	if !given {
-		lowest = 1
-	}
+	lowest := r.numberOr("min", 0, validate.MaxReplicas, 1)
 	most, given := r.number("max", 1, validate.MaxReplicas)
 	if !given {
 		e.bad(r.where, "needs max: the maximum number of replicas")
@@ -62,11 +58,10 @@ var signalKeys = []signalKey{
 
 // signals reads the per-replica targets.
 func (r *reader) signals(out *holdfast.Scale) {
-	v, ok := r.get("target")
-	if !ok {
+	t := r.section("target")
+	if t == nil {
 		return
 	}
-	t := r.e.read(r.at("target"), v)
 	var signals []holdfast.Signal
 	for _, k := range signalKeys {
 		if _, given := t.get(string(k.kind)); given {
@@ -113,14 +108,11 @@ func (r *reader) pace(out *holdfast.Scale) {
 	out.Down = r.duration("down", out.Down, false)
 	out.Idle = r.duration("idle", out.Idle, false)
 	out.Hold = r.duration("hold", 0, false)
-	for _, rate := range []struct {
-		key string
-		to  *float64
-	}{{"up_rate", &out.UpRate}, {"down_rate", &out.DownRate}} {
-		if _, given := r.get(rate.key); !given {
-			continue
-		}
-		*rate.to = r.quantity(rate.key)
+	if _, given := r.get("up_rate"); given {
+		out.UpRate = r.quantity("up_rate")
+	}
+	if _, given := r.get("down_rate"); given {
+		out.DownRate = r.quantity("down_rate")
 	}
 	if _, given := r.get("tolerance"); given {
 		out.Tolerance = r.share("tolerance")

@@ -4,15 +4,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/holdfast/holdfast/internal/validate"
+	"github.com/holdfast/holdfast/internal/sys/suggest"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
-
-// remark is a noted key.
-type remark struct {
-	at   keyPath
-	text string
-}
 
 // scanKeys collects the refused and noted keys in the merged model. Those of inactive services are
 // filtered out later.
@@ -55,32 +49,28 @@ func (l *loading) scanKey(v any, at keyPath, r *row) {
 // found records a refused or noted key.
 func (l *loading) found(at keyPath, k *Key) {
 	if k.State == Noted {
-		l.remarks = append(l.remarks, remark{at, k.Note})
+		l.remarks = append(l.remarks, l.noteAt(at, "", k.Note))
 		return
 	}
-	pos := l.files.find(at, "")
 	reason := k.Note
 	if !strings.HasPrefix(reason, "is ") {
 		reason = "is not supported: " + reason
 	}
-	l.refused = append(l.refused, Problem{
-		File: pos.file, Line: pos.line, Path: at.String(), Reason: reason, Kind: holdfast.ErrUnsupported,
-	})
+	l.refused = append(l.refused, l.noteAt(at, "", reason).Problem(holdfast.ErrUnsupported))
 }
 
 // scanExtension reports a misplaced or misspelled x-holdfast key.
 func (l *loading) scanExtension(at keyPath, name string) {
 	meant := len(at) == 1 || len(at) == 3 && (at[0] == "services" || at[0] == "jobs" || at[0] == "volumes") ||
 		len(at) == 5 && (at[0] == "services" || at[0] == "jobs") && at[2] == "volumes"
-	pos := l.files.find(at, "")
-	p := Problem{File: pos.file, Line: pos.line, Path: at.String(), Kind: holdfast.ErrInvalid}
+	var reason string
 	switch {
 	case name == "x-holdfast" && !meant:
-		p.Reason = "is only allowed at the top level, or on a service, a job, a volume or a mount"
-	case name != "x-holdfast" && validate.EditDistance(strings.ToLower(name), "x-holdfast") <= 2:
-		p.Reason = `did you mean "x-holdfast"?`
+		reason = "is only allowed at the top level, or on a service, a job, a volume or a mount"
+	case name != "x-holdfast" && suggest.Edits(strings.ToLower(name), "x-holdfast") <= 2:
+		reason = `did you mean "x-holdfast"?`
 	default:
 		return
 	}
-	l.refused = append(l.refused, p)
+	l.refused = append(l.refused, l.noteAt(at, "", reason).Problem(holdfast.ErrInvalid))
 }

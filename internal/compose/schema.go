@@ -2,6 +2,7 @@ package compose
 
 import (
 	"encoding/json"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -49,9 +50,7 @@ func (s schemaNode) sub(keyword string) []schemaNode {
 func (s schemaNode) properties() map[string]schemaNode {
 	out := map[string]schemaNode{}
 	for _, part := range s.sub("allOf") {
-		for k, v := range part.properties() {
-			out[k] = v
-		}
+		maps.Copy(out, part.properties())
 	}
 	props, _ := s["properties"].(map[string]any)
 	for k, v := range props {

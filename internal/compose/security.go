@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/netip"
 	"os"
@@ -38,13 +39,10 @@ func (e *entry) security() {
 func (e *entry) capabilities(key string, names []string) []string {
 	var out []string
 	for i, name := range names {
-		n := validate.Capability(e.rules(key, i), name)
-		if !slices.Contains(out, n) {
-			out = append(out, n)
-		}
+		out = append(out, validate.Capability(e.rules(key, i), name))
 	}
 	slices.Sort(out)
-	return out
+	return slices.Compact(out)
 }
 
 func (e *entry) ulimits() []holdfast.Ulimit {
@@ -66,14 +64,7 @@ func (e *entry) ulimits() []holdfast.Ulimit {
 func (e *entry) devices() []holdfast.Device {
 	var out []holdfast.Device
 	for _, d := range e.c.Devices {
-		dev := holdfast.Device{Source: d.Source, Target: d.Target, Permissions: d.Permissions}
-		if dev.Target == "" {
-			dev.Target = dev.Source
-		}
-		if dev.Permissions == "" {
-			dev.Permissions = "rwm"
-		}
-		out = append(out, dev)
+		out = append(out, holdfast.Device{Source: d.Source, Target: cmp.Or(d.Target, d.Source), Permissions: cmp.Or(d.Permissions, "rwm")})
 	}
 	return out
 }
@@ -130,9 +121,6 @@ func (e *entry) seccompProfile(where []any, opt, name string) string {
 
 // addr parses an IP address, or returns the zero one.
 func addr(text string) netip.Addr {
-	a, err := netip.ParseAddr(text)
-	if err != nil {
-		return netip.Addr{}
-	}
+	a, _ := netip.ParseAddr(text)
 	return a
 }

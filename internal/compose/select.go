@@ -18,9 +18,9 @@ func (l *loading) selectServices() {
 			l.problems = append(l.problems, p)
 		}
 	}
-	for _, r := range l.remarks {
-		if l.concerns(r.at.String()) {
-			l.note(r.at, "", "%s", r.text)
+	for _, n := range l.remarks {
+		if l.concerns(n.Path) {
+			l.notes = append(l.notes, n)
 		}
 	}
 }

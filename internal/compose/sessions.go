@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -32,10 +33,7 @@ func (e *entry) readSessions(r *reader) *holdfast.Sessions {
 		v = map[string]any{"mode": mode}
 	}
 	o := e.read(r.at("sessions"), v)
-	s := &holdfast.Sessions{Mode: holdfast.SessionMode(o.text("mode"))}
-	if s.Mode == "" {
-		s.Mode = holdfast.SharedSessions
-	}
+	s := &holdfast.Sessions{Mode: cmp.Or(holdfast.SessionMode(o.text("mode")), holdfast.SharedSessions)}
 	keys, known := sessionKeys[s.Mode]
 	if !known {
 		return s
@@ -77,13 +75,9 @@ func (e *entry) sessionStorage(o *reader, s *holdfast.Sessions) {
 	}
 	s.Store = o.text("store")
 	s.MaxBytes = o.size("max_bytes", 0)
-	if n, given := o.number("max_keys", 1, validate.MaxSessionKeys); given {
-		s.MaxKeys = int64(n)
-	}
+	s.MaxKeys = int64(o.numberOr("max_keys", 1, validate.MaxSessionKeys, 0))
 	s.MaxKey, s.MaxValue = o.size("max_key", 0), o.size("max_value", 0)
-	if _, given := o.get("stale_ok"); given {
-		s.StaleOK = o.flag("stale_ok")
-	}
+	s.StaleOK = o.flag("stale_ok")
 }
 
 // sessionOwnership reads the settings for session IDs, TTL and handover. keys are those that the
@@ -100,9 +94,7 @@ func (e *entry) sessionOwnership(o *reader, s *holdfast.Sessions, keys []string)
 	}
 	if slices.Contains(keys, "hand_over") {
 		s.HandOver = o.duration("hand_over", 0, true)
-		if _, given := o.get("resume"); given {
-			s.Resume = o.flag("resume")
-		}
+		s.Resume = o.flag("resume")
 	}
 }
 

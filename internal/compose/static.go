@@ -31,16 +31,14 @@ func (e *entry) staticKeys(o *reader, s *staticSection) {
 	if list := o.texts("index"); list != nil {
 		s.Index = list
 	}
-	if _, ok := o.m["precompressed"]; ok {
+	if _, ok := o.get("precompressed"); ok {
 		s.Precompressed = o.flag("precompressed")
 	}
-	o.known = append(o.known, "precompressed")
 	s.Fallback, s.NotFound = e.siteFile(o, s, "fallback"), e.siteFile(o, s, "not_found")
-	v, ok := o.get("cache")
-	if !ok {
+	c := o.section("cache")
+	if c == nil {
 		return
 	}
-	c := e.read(o.at("cache"), v)
 	for _, glob := range sortedKeys(c.m) {
 		s.Cache = append(s.Cache, e.siteCache(c, glob))
 	}
@@ -90,7 +88,7 @@ var staticAllows = []string{
 var staticDeployAllows = []string{"mode", "labels", "update_config", "rollback_config", "placement"}
 
 // convertStatic fills in the Spec of a static site. It rejects container settings.
-func (e *entry) convertStatic(files map[string]holdfast.File) {
+func (e *entry) convertStatic() {
 	e.refuseContainerKeys()
 	if e.job {
 		e.bad(at("x-holdfast", "static"), "a job cannot be a static site: define it as a service")
@@ -118,13 +116,10 @@ func (e *entry) convertStatic(files map[string]holdfast.File) {
 	e.spec.Static = &e.x.Static.Static
 	e.spec.Kind, e.spec.KindReason = holdfast.Stateless, "static files"
 	e.spec.Mode = holdfast.Global
-	if e.c.StopGracePeriod != nil {
-		e.spec.Process.StopGrace = holdfast.Duration(*e.c.StopGracePeriod)
-	}
-	fill(e, "process.stopGrace", &e.spec.Process.StopGrace, defaultStopGrace, e.c.StopGracePeriod != nil)
+	e.stopGrace()
 	e.ports()
-	e.routes(files)
-	e.traefik(files)
+	e.routes()
+	e.traefik()
 	e.fleet()
 	e.dependencies()
 	e.restart()
@@ -134,12 +129,8 @@ func (e *entry) convertStatic(files map[string]holdfast.File) {
 }
 
 func (e *entry) refuseContainerKeys() {
-	seen := map[string]bool{}
-	refuse := func(allowed []string, where ...any) {
-		key := where[len(where)-1].(string)
-		name := strings.Trim(strings.Join(toTexts(where), "."), ".")
-		if !slices.Contains(allowed, key) && !seen[name] && e.sets(where...) {
-			seen[name] = true
+	refuse := func(allowed []string, where ...any) { // repeated problems are reported once
+		if !slices.Contains(allowed, where[len(where)-1].(string)) && e.sets(where...) {
 			e.bad(where, "a static site has no container: remove it")
 		}
 	}
@@ -157,12 +148,4 @@ func (e *entry) refuseContainerKeys() {
 	if d := e.c.Deploy; d != nil && d.Mode != "" && d.Mode != "global" {
 		e.bad(at("deploy", "mode"), "a static site is served by every node: use global, or remove it")
 	}
-}
-
-func toTexts(parts []any) []string {
-	var out []string
-	for _, p := range parts {
-		out = append(out, p.(string))
-	}
-	return out
 }

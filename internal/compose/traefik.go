@@ -87,7 +87,7 @@ func (r traefikRoute) exposure() string {
 
 // traefik derives routes from Traefik labels, if x-holdfast has no route. If anything that may restrict access cannot be
 // translated, the service gets no routes at all, since another route could bypass the restriction.
-func (e *entry) traefik(files map[string]holdfast.File) {
+func (e *entry) traefik() {
 	t := readTraefik(e.c)
 	if _, own := e.extensionValue("route"); own || e.job || e.spec.Static != nil {
 		for _, router := range t.routers {
@@ -106,7 +106,7 @@ func (e *entry) traefik(files map[string]holdfast.File) {
 	}
 	for _, r := range routes {
 		if r.BasicAuth != nil {
-			r.BasicAuth.Users = *(&routeReader{&reader{e: e}, files}).addFile("traefik-"+e.name, []byte(r.users), true)
+			r.BasicAuth.Users = *e.addFile(holdfast.GatewayFile+"traefik-"+e.name, []byte(r.users), true)
 		}
 		switch i := slices.IndexFunc(e.spec.Routes, func(other holdfast.Route) bool { return routeName(other) == routeName(r.Route) }); {
 		case i < 0:

@@ -14,15 +14,13 @@ var uncloudPort = regexp.MustCompile(`^(?:([^:/@]+):)?(\d+)/(https?)$`)
 // uncloud reads Uncloud's x-ports if x-holdfast has no route, and rejects Uncloud's other
 // extensions.
 func (e *entry) uncloud() {
-	for _, key := range []string{"x-caddy", "x-machines"} {
-		if _, ok := e.c.Extensions[key]; !ok {
-			continue
+	for key, instead := range map[string]string{
+		"x-caddy":    "x-holdfast.route (docs/reference/x-holdfast.md)",
+		"x-machines": "deploy.placement.constraints",
+	} {
+		if _, ok := e.c.Extensions[key]; ok {
+			e.cannot(at(key), "is an Uncloud extension that is not supported: use %s instead", instead)
 		}
-		instead := "x-holdfast.route (docs/reference/x-holdfast.md)"
-		if key == "x-machines" {
-			instead = "deploy.placement.constraints"
-		}
-		e.cannot(at(key), "is an Uncloud extension that is not supported: use %s instead", instead)
 	}
 	v, ok := e.c.Extensions["x-ports"]
 	if _, own := e.extensionValue("route"); !ok || own || e.job {

@@ -87,9 +87,7 @@ func (l *loading) defaultReplication() holdfast.Replication {
 
 // replication returns base with the keys of r applied. One replica means no replication.
 func (r *reader) replication(base holdfast.Replication) holdfast.Replication {
-	if n, ok := r.number("replicas", 1, holdfast.MaxVolumeReplicas); ok {
-		base.Replicas = n
-	}
+	base.Replicas = r.numberOr("replicas", 1, holdfast.MaxVolumeReplicas, base.Replicas)
 	base.Size = r.size("size", base.Size)
 	base.Durability = cmp.Or(holdfast.DatabaseDurability(r.text("durability")), base.Durability)
 	for _, key := range []string{"size", "durability"} {
@@ -118,15 +116,12 @@ const defaultKeep = 7
 
 // snapshotPolicy reads a volume's x-holdfast.snapshots.
 func (r *reader) snapshotPolicy() *holdfast.SnapshotPolicy {
-	section, ok := r.get("snapshots")
-	if !ok {
+	s := r.section("snapshots")
+	if s == nil {
 		return nil
 	}
-	s := r.e.read(r.at("snapshots"), section)
-	p := &holdfast.SnapshotPolicy{Every: s.duration("every", 0, false), Cron: s.text("cron"), Timezone: s.text("timezone"), Keep: defaultKeep}
-	if n, ok := s.number("keep", 1, validate.MaxSnapshots); ok {
-		p.Keep = n
-	}
+	p := &holdfast.SnapshotPolicy{Every: s.duration("every", 0, false), Cron: s.text("cron"), Timezone: s.text("timezone")}
+	p.Keep = s.numberOr("keep", 1, validate.MaxSnapshots, defaultKeep)
 	p.Copies, _ = s.number("copies", 0, validate.MaxCopies)
 	p.Upload = s.flag("upload")
 	p.MaxPause = s.duration("max_pause", 0, false)

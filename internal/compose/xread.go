@@ -35,6 +35,15 @@ func (r *reader) get(key string) (any, bool) {
 	return v, ok
 }
 
+// section returns a reader of the mapping at key, or nil if the key is absent.
+func (r *reader) section(key string) *reader {
+	v, ok := r.get(key)
+	if !ok {
+		return nil
+	}
+	return r.e.read(r.at(key), v)
+}
+
 func (r *reader) text(key string) string {
 	v, ok := r.get(key)
 	if !ok {
@@ -79,6 +88,14 @@ func (r *reader) number(key string, low, high int) (int, bool) {
 		return low, false
 	}
 	return n, true
+}
+
+// numberOr is like number, and returns otherwise if the key is absent or invalid.
+func (r *reader) numberOr(key string, low, high, otherwise int) int {
+	if n, ok := r.number(key, low, high); ok {
+		return n
+	}
+	return otherwise
 }
 
 // duration reads a duration, or returns otherwise.

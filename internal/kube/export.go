@@ -59,7 +59,7 @@ func Export(ctx context.Context, p *compose.Project, opt ExportOptions) (Exporte
 		case f.Severity == render.Unsupported && opt.SkipUnsupported:
 			out.Warnings = append(out.Warnings, note)
 		default:
-			problems = append(problems, problemOf(note))
+			problems = append(problems, note.Problem(holdfast.ErrUnsupported))
 		}
 	}
 	if problems != nil {

@@ -25,7 +25,7 @@ func Adapt(p *compose.Project) ([]compose.Note, error) {
 	// The members know the installation's settings and the images, and check again.
 	for _, f := range render.Check(render.Input{App: p.Deployment, Project: trees, Engine: &render.Settings{}}) {
 		if note := p.NoteAt(f.Service, f.Key, f.Item, f.Message); f.Severity != render.Note && !f.NeedsImage {
-			problems = append(problems, problemOf(note))
+			problems = append(problems, note.Problem(holdfast.ErrUnsupported))
 		} else if !f.NeedsImage {
 			notes = append(notes, note)
 		}
@@ -40,7 +40,7 @@ func Adapt(p *compose.Project) ([]compose.Note, error) {
 			}
 			data := tree.Archive()
 			if len(data) > validate.MaxSecretBytes {
-				problems = append(problems, problemOf(p.NoteAt(s.Name, "volumes", m.Target, "its files are more than 500 KiB when compressed: copy them into the image")))
+				problems = append(problems, p.NoteAt(s.Name, "volumes", m.Target, "its files are more than 500 KiB when compressed: copy them into the image").Problem(holdfast.ErrUnsupported))
 			}
 			file := holdfast.File{App: d.Name, Name: "project." + render.Label(s.Name+"-"+m.Target), Secret: true, Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(data)), Data: data}
 			d.Files = append(slices.Clip(d.Files), file)
@@ -52,10 +52,6 @@ func Adapt(p *compose.Project) ([]compose.Note, error) {
 		return nil, sortProblems(problems)
 	}
 	return compose.SortNotes(notes), nil
-}
-
-func problemOf(n compose.Note) compose.Problem {
-	return compose.Problem{File: n.File, Line: n.Line, Path: n.Path, Reason: n.Message, Kind: holdfast.ErrUnsupported}
 }
 
 func sortProblems(problems compose.Problems) compose.Problems {

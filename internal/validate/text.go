@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,13 +12,17 @@ import (
 	"github.com/robfig/cron/v3"
 
 	"github.com/holdfast/holdfast/internal/sys/linuxsig"
+	"github.com/holdfast/holdfast/internal/sys/suggest"
 )
 
 // DidYouMean returns `: did you mean "x"?` for the known word that is nearest to word, or "".
 func DidYouMean(word string, known []string) string {
+	if len(word) > 64 { // no name is that long, and comparing takes quadratic time
+		return ""
+	}
 	best, bestDistance := "", max(2, len(word)/3+1)
 	for _, k := range known {
-		if d := EditDistance(word, k); d < bestDistance {
+		if d := suggest.Edits(word, k); d < bestDistance {
 			best, bestDistance = k, d
 		}
 	}
@@ -27,35 +30,6 @@ func DidYouMean(word string, known []string) string {
 		return ""
 	}
 	return `: did you mean "` + best + `"?`
-}
-
-// EditDistance returns the number of insertions, deletions, substitutions and transpositions that
-// turn a into b.
-func EditDistance(a, b string) int {
-	if len(a) > 64 || len(b) > 64 {
-		return 64
-	}
-	var before, last []int
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := 1; i <= len(a); i++ {
-		before, last = last, row
-		row = make([]int, len(b)+1)
-		row[0] = i
-		for j := 1; j <= len(b); j++ {
-			cost := 1
-			if a[i-1] == b[j-1] {
-				cost = 0
-			}
-			row[j] = slices.Min([]int{last[j] + 1, row[j-1] + 1, last[j-1] + cost})
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
-				row[j] = min(row[j], before[j-2]+1)
-			}
-		}
-	}
-	return row[len(b)]
 }
 
 // OrList renders "a", "a or b", "a, b or c".

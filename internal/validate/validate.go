@@ -2,7 +2,7 @@
 // loading files, and the API server applies them to every deployment that it receives. A zero value
 // is valid wherever it means the default. Rules that need the cluster's state are in internal/plan.
 //
-// It may import package holdfast and libraries.
+// It may import package holdfast, internal/sys and libraries.
 package validate
 
 import (

@@ -10,15 +10,15 @@ import "slices"
 func Nearest(name string, names []string) string {
 	best, bestEdits := "", max(1, len(name)/3)+1
 	for _, candidate := range slices.Sorted(slices.Values(names)) {
-		if e := edits(name, candidate); e < bestEdits {
+		if e := Edits(name, candidate); e < bestEdits {
 			best, bestEdits = candidate, e
 		}
 	}
 	return best
 }
 
-// edits is the Levenshtein distance, with the exchange of two neighbours as one edit.
-func edits(a, b string) int {
+// Edits is the Levenshtein distance, with the exchange of two neighbours as one edit.
+func Edits(a, b string) int {
 	prev2, prev, cur := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range prev {
 		prev[j] = j
