@@ -14,8 +14,6 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"path/filepath"
-	"strings"
 	"sync"
 )
 
@@ -77,16 +75,14 @@ type peekedConn struct {
 
 func (c peekedConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
-// Peers calls the managers of other members. It is not safe for concurrent use.
+// Peers calls the managers of other members.
 type Peers struct {
-	password    string
-	transport   *http.Transport
-	secured     bool   // a primary has used TLS
-	securedFile string // stores secured
+	password  string
+	transport *http.Transport
 }
 
-// NewPeers returns a client of the managers of the database that has this password. It keeps its state in the directory state.
-func NewPeers(password, state string) *Peers {
+// NewPeers returns a client of the managers of the database that has this password.
+func NewPeers(password string) *Peers {
 	public, transport := peerKey(password).Public(), peers.Clone()
 	transport.TLSClientConfig = &tls.Config{
 		MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, // VerifyConnection checks the key itself
@@ -97,33 +93,10 @@ func NewPeers(password, state string) *Peers {
 			return nil
 		},
 	}
-	return &Peers{password: password, transport: transport, securedFile: filepath.Join(state, "tls.json")}
+	return &Peers{password: password, transport: transport}
 }
 
-// tlsOnly begins the system ID of a database whose first primary had TLS.
-const tlsOnly = "tls-"
-
-// NewSystemID returns a system ID for an engine that has none of its own. It tells all members never to call in the clear.
-func NewSystemID() string { return tlsOnly + rand.Text() }
-
-// CallPrimary is like CallPeer over TLS. A manager from an older version has no TLS, and runs until its replica is replaced. It is
-// called in the clear only if such a version created the database, and this member has never reached a primary over TLS.
-func (p *Peers) CallPrimary(ctx context.Context, primary netip.Addr, systemID, path string, body []byte) (*http.Response, error) {
-	if !p.secured {
-		if err := LoadState(p.securedFile, &p.secured); err != nil {
-			return nil, err
-		}
-	}
-	resp, err := post(ctx, p.transport, "https", primary, p.password, path, bytes.NewReader(body))
-	if errors.As(err, new(tls.RecordHeaderError)) && !p.secured && !strings.HasPrefix(systemID, tlsOnly) {
-		return CallPeer(ctx, primary, p.password, path, bytes.NewReader(body))
-	}
-	if err == nil && !p.secured {
-		if err := SaveState(p.securedFile, true); err != nil {
-			resp.Body.Close()
-			return nil, err
-		}
-		p.secured = true
-	}
-	return resp, err
+// CallPrimary is like CallPeer over TLS.
+func (p *Peers) CallPrimary(ctx context.Context, primary netip.Addr, path string, body []byte) (*http.Response, error) {
+	return post(ctx, p.transport, "https", primary, p.password, path, bytes.NewReader(body))
 }

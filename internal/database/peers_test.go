@@ -37,18 +37,14 @@ func (c tappedConn) Read(p []byte) (int, error) {
 }
 
 func TestTokenIsNotSentInTheClear(t *testing.T) {
-	state := t.TempDir()
 	for i, step := range []struct {
-		name            string
-		password        string // of the server's TLS; "" for none
-		systemID        string
-		served, exposed bool
+		name     string
+		password string // of the server's TLS; "" for none
+		served   bool
 	}{
-		{"a server without TLS in a new database", "", NewSystemID(), false, false},
-		{"an older manager", "", "OLD", true, true},
-		{"a manager", "secret", "OLD", true, false},
-		{"another database", "other", "OLD", false, false},
-		{"a server without TLS that has taken over the address", "", "OLD", false, false},
+		{"a manager", "secret", true},
+		{"another database", "other", false},
+		{"a server without TLS that has taken over the address", "", false},
 	} {
 		address := netip.AddrFrom4([4]byte{127, 78, byte(rand.N(256)), byte(i + 1)})
 		l, err := net.Listen("tcp", fmt.Sprint(address, ":", ManagerPort))
@@ -61,13 +57,13 @@ func TestTokenIsNotSentInTheClear(t *testing.T) {
 		}
 		server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
 		go server.Serve(l)
-		resp, err := NewPeers("secret", state).CallPrimary(t.Context(), address, step.systemID, PeerPath, nil) // as after a restart
+		resp, err := NewPeers("secret").CallPrimary(t.Context(), address, PeerPath, nil)
 		if err == nil {
 			resp.Body.Close()
 		}
 		server.Close()
 		wire.mu.Lock()
-		if exposed := strings.Contains(wire.received, token("secret")); (err == nil) != step.served || exposed != step.exposed {
+		if exposed := strings.Contains(wire.received, token("secret")); (err == nil) != step.served || exposed {
 			t.Errorf("%s: error %v, and the token was exposed: %v", step.name, err, exposed)
 		}
 		wire.mu.Unlock()

@@ -255,10 +255,8 @@ func (s *Schedule) runLog(ctx context.Context) {
 		}
 		err := s.archive(ctx, mark)
 		s.update(ctx, func() { s.logErr = err })
-		select {
-		case <-ctx.Done():
+		if pause.For(ctx, logPoll) != nil {
 			return
-		case <-time.After(logPoll):
 		}
 	}
 }

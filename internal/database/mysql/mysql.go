@@ -119,7 +119,7 @@ type serverState struct {
 
 // New returns an engine for cfg.Engine. It touches nothing until its first orders.
 func New(cfg driver.Config) *Engine {
-	e := &Engine{Base: driver.Base{Config: cfg}, peers: database.NewPeers(cfg.Password, cfg.StateDir)}
+	e := &Engine{Base: driver.Base{Config: cfg}, peers: database.NewPeers(cfg.Password)}
 	if cfg.Engine == holdfast.MariaDB {
 		e.flavor = &mariadb{e: e}
 	} else {

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -40,7 +41,7 @@ func (e *Engine) create(ctx context.Context, m database.Monitor) error {
 		}
 	}
 	if e.systemID() == "" {
-		if err := e.WriteData(idFile, database.NewSystemID()); err != nil {
+		if err := e.WriteData(idFile, rand.Text()); err != nil {
 			return err
 		}
 	}

@@ -222,7 +222,7 @@ func (s *standby) call(ctx context.Context, path string, lag *int64) (*http.Resp
 	if err != nil {
 		return nil, err
 	}
-	resp, err := s.peers.CallPrimary(ctx, s.orders.Source.Addr(), s.orders.SystemID, path, body)
+	resp, err := s.peers.CallPrimary(ctx, s.orders.Source.Addr(), path, body)
 	if err != nil {
 		return nil, fmt.Errorf("ask the primary: %v", err) //nolint:errorlint // a timeout there must not count as one of the local server
 	}
