@@ -45,8 +45,7 @@ func (s *Store) capture(ctx context.Context, name, dst string, f Freezer, room f
 		return Info{}, err
 	}
 	defer func() { err = errors.Join(err, s.endCapture(name)) }()
-	m := newMirror(s.data(name), dst)
-	m.room = room
+	m := newMirror(s.data(name), dst, room)
 	for range livePasses {
 		begun := time.Now()
 		if err := m.pass(ctx, true); err != nil {

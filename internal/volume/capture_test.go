@@ -79,7 +79,7 @@ func TestSwappedEntriesNeitherBlockNorRedirectACopy(t *testing.T) {
 			_ = unix.Renameat2(unix.AT_FDCWD, src+"/file", unix.AT_FDCWD, src+"/pipe", unix.RENAME_EXCHANGE)
 		}
 	})
-	m := newMirror(src, t.TempDir())
+	m := newMirror(src, t.TempDir(), nil)
 	for range 100 {
 		must(t, m.pass(ctx, true))
 		if got := listing(t, m.dst); strings.Contains(got, "of the node") {

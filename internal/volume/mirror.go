@@ -42,13 +42,14 @@ func stateOf(st *unix.Stat_t) state { return state{st.Ino, st.Size, st.Mtim, st.
 // timestampLag is the most that file timestamps lag behind the clock.
 const timestampLag = 100 * time.Millisecond
 
-func newMirror(src, dst string) *mirror {
-	return &mirror{src: src, dst: dst, copied: map[string]state{}}
+func newMirror(src, dst string, room func() error) *mirror {
+	return &mirror{src: src, dst: dst, room: room, copied: map[string]state{}}
 }
 
 // copyTree copies the content and metadata of directory src into the empty directory dst. Src must not change meanwhile.
-func copyTree(ctx context.Context, src, dst string) error {
-	return newMirror(src, dst).pass(ctx, false)
+// See mirror for room.
+func copyTree(ctx context.Context, src, dst string, room func() error) error {
+	return newMirror(src, dst, room).pass(ctx, false)
 }
 
 // pass brings the destination up to date. With live set the source may change meanwhile; if it does, only a later pass makes

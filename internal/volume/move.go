@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -340,14 +339,10 @@ func (s *Store) DiscardIncoming(keep func(volume string) bool) error {
 func (s *Store) promote(snap Snapshot, info Info) error {
 	info.Created, info.Epoch, info.Labels = s.now().UTC(), s.binding(info.Name).Epoch, snap.Labels
 	dir := filepath.Dir(s.SnapshotPath(snap.Volume, snap.ID))
-	text, err := json.MarshalIndent(info, "", "\t")
-	if err != nil {
-		return err
-	}
 	if err := errors.Join(os.Chmod(dir, 0o711), os.MkdirAll(filepath.Join(dir, usersDir), 0o755)); err != nil {
 		return err
 	}
-	if err := durable.Write(filepath.Join(dir, infoFile), append(text, '\n')); err != nil {
+	if err := writeJSON(filepath.Join(dir, infoFile), info); err != nil {
 		return err
 	}
 	if err := os.Rename(dir, s.root(info.Name)); err != nil {

@@ -260,10 +260,8 @@ func unpack(ctx context.Context, r io.Reader, dir string, base *os.Root, patch f
 }
 
 func unpackEntry(root *os.Root, in io.Reader, h *tar.Header) error {
-	if parent := filepath.Dir(h.Name); parent != "." {
-		if err := root.MkdirAll(parent, 0o755); err != nil {
-			return err
-		}
+	if err := root.MkdirAll(filepath.Dir(h.Name), 0o755); err != nil {
+		return err
 	}
 	switch h.Typeflag {
 	case tar.TypeDir:

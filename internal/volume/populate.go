@@ -219,5 +219,5 @@ func copyFrom(ctx context.Context, root *os.File, target, dir string) error {
 		return err
 	}
 	defer src.Close()
-	return copyTree(ctx, fdPath(int(src.Fd())), dir)
+	return copyTree(ctx, fdPath(int(src.Fd())), dir, nil)
 }

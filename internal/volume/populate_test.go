@@ -226,7 +226,7 @@ func TestCrashAfterPopulate(t *testing.T) {
 	must(t, err)
 	tmp := filepath.Join(path, stagedDir)
 	must(t, os.Mkdir(tmp, 0o755))
-	must(t, copyTree(ctx, filepath.Join(image(t), "var/lib/db"), tmp))
+	must(t, copyTree(ctx, filepath.Join(image(t), "var/lib/db"), tmp, nil))
 	must(t, os.Rename(filepath.Join(tmp, "hard"), filepath.Join(path, "hard")))
 	path, err = s.Ensure(ctx, holdfast.Volume{Name: "v"}, nil)
 	must(t, err)

@@ -113,11 +113,7 @@ func (s *Store) restoreLinked(ctx context.Context, kept Snapshot, write func(dir
 		err = syncTree(next)
 	}
 	if err == nil { // last, because it becomes the newest snapshot, which a second attempt would restore
-		err = s.addSnapshot(&kept, func(dir string) error {
-			m := newMirror(data, dir)
-			m.room = s.CheckRoom
-			return m.pass(ctx, false)
-		})
+		err = s.addSnapshot(&kept, func(dir string) error { return copyTree(ctx, data, dir, s.CheckRoom) })
 	}
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(next))
@@ -144,8 +140,7 @@ func (s *Store) Convert(ctx context.Context, name string) (*Conversion, error) {
 	if c.linked = s.Linked(name); c.linked {
 		c.result = filepath.Join(s.root(name), localDir)
 	}
-	c.mirror = newMirror(s.data(name), filepath.Join(filepath.Dir(c.result), nextDir))
-	c.mirror.room = s.CheckRoom
+	c.mirror = newMirror(s.data(name), filepath.Join(filepath.Dir(c.result), nextDir), s.CheckRoom)
 	err := emptyDir(c.mirror.dst)
 	for pass, took := 0, shortPass; err == nil && pass < livePasses && took >= shortPass; pass++ {
 		began := time.Now()

@@ -127,11 +127,7 @@ func (s *Store) addSnapshot(snap *Snapshot, write func(dir string) error) (err e
 }
 
 func (s *Store) publish(snap Snapshot, tmp string) error {
-	text, err := json.MarshalIndent(snap, "", "\t")
-	if err != nil {
-		return err
-	}
-	if err := durable.Write(filepath.Join(tmp, snapshotFile), append(text, '\n')); err != nil {
+	if err := writeJSON(filepath.Join(tmp, snapshotFile), snap); err != nil {
 		return err
 	}
 	if err := syncTree(tmp); err != nil {
@@ -278,11 +274,7 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 	}
 	defer s.lockContent(name)()
 	defer s.lock(name)()
-	write := func(dir string) error {
-		m := newMirror(s.SnapshotPath(name, snap.ID), dir)
-		m.room = s.CheckRoom
-		return m.pass(ctx, false)
-	}
+	write := func(dir string) error { return copyTree(ctx, s.SnapshotPath(name, snap.ID), dir, s.CheckRoom) }
 	info, err := s.Inspect(name)
 	switch {
 	case len(info.Users) > 0:

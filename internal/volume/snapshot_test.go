@@ -204,7 +204,7 @@ func TestPartialSnapshotIsNeverVisible(t *testing.T) {
 	s, data := newVolume(t)
 	crash := errors.New("power cut")
 	err := s.addSnapshot(&Snapshot{Volume: "data"}, func(dir string) error {
-		must(t, copyTree(t.Context(), data, dir))
+		must(t, copyTree(t.Context(), data, dir, nil))
 		if all, err := s.Snapshots(""); err != nil || len(all) != 0 {
 			t.Errorf("it shows: %v, %v", all, err)
 		}
@@ -244,7 +244,7 @@ func FuzzUnpack(f *testing.F) {
 	}
 	f.Add(out.Bytes())
 	var same bytes.Buffer
-	if err := s.Send(context.Background(), "data", snap.ID, snap.Created, true, &same); err != nil {
+	if err := s.Send(context.Background(), "data", snap.ID, snap.Created, &same); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(same.Bytes())

@@ -198,14 +198,7 @@ func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, 
 	if err := errors.Join(checkName("volume", v.Name), checkName("replica", replica)); err != nil {
 		return "", err
 	}
-	defer s.lock(v.Name)()
-	if path, err = s.ensureLocked(ctx, v, "", populate); err != nil {
-		return "", err
-	}
-	if err := s.addUser(v.Name, replica); err != nil {
-		return "", err
-	}
-	return path, nil
+	return s.acquire(ctx, v, replica, "", populate)
 }
 
 // AcquireAnonymous is like Acquire for the replica's anonymous volume at the mount point target.
@@ -214,9 +207,13 @@ func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, po
 	if err := checkName("replica", replica); err != nil {
 		return "", err
 	}
-	v := holdfast.Volume{Name: holdfast.AnonymousName(replica, target)}
+	return s.acquire(ctx, holdfast.Volume{Name: holdfast.AnonymousName(replica, target)}, replica, replica, populate)
+}
+
+// acquire ensures v and adds replica to its users. owner is Info.Replica.
+func (s *Store) acquire(ctx context.Context, v holdfast.Volume, replica, owner string, populate Populate) (path string, err error) {
 	defer s.lock(v.Name)()
-	if path, err = s.ensureLocked(ctx, v, replica, populate); err != nil {
+	if path, err = s.ensureLocked(ctx, v, owner, populate); err != nil {
 		return "", err
 	}
 	if err := s.addUser(v.Name, replica); err != nil {
@@ -298,11 +295,7 @@ func (s *Store) create(info Info, write func(dir string) error) error {
 				return err
 			}
 		}
-		text, err := json.MarshalIndent(info, "", "\t")
-		if err != nil {
-			return err
-		}
-		if err := durable.Write(filepath.Join(tmp, infoFile), append(text, '\n')); err != nil {
+		if err := writeJSON(filepath.Join(tmp, infoFile), info); err != nil {
 			return err
 		}
 		return os.Rename(tmp, s.root(info.Name))
@@ -311,6 +304,15 @@ func (s *Store) create(info Info, write func(dir string) error) error {
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
 	return durable.SyncDir(s.dir)
+}
+
+// writeJSON durably replaces the file at path with v.
+func writeJSON(path string, v any) error {
+	text, err := json.MarshalIndent(v, "", "\t")
+	if err != nil {
+		return err
+	}
+	return durable.Write(path, append(text, '\n'))
 }
 
 func (s *Store) read(name string) (Info, error) {

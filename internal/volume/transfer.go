@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"time"
@@ -22,9 +23,9 @@ import (
 const sameRecord = "HOLDFAST.same"
 
 // Send writes a snapshot as a tar for Receive on another node. If the local snapshot taken at the
-// time base still exists, Send omits the content of files that are unchanged since. With patches,
-// which older receivers do not understand, it also omits the unchanged blocks of other files. It returns ErrNotFound if the snapshot to send does not exist.
-func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, patches bool, w io.Writer) error {
+// time base still exists, Send omits the content of files that are unchanged since, and
+// the unchanged blocks of other files. It returns ErrNotFound if the snapshot to send does not exist.
+func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, w io.Writer) error {
 	snap, err := s.FindSnapshot(volume, id)
 	if err != nil {
 		return err
@@ -34,7 +35,7 @@ func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, pat
 		return err
 	}
 	p := packer{tar: tar.NewWriter(w), root: s.SnapshotPath(volume, snap.ID), base: dir, linked: map[inode]string{}}
-	if dir != "" && patches {
+	if dir != "" {
 		old, err := os.OpenRoot(dir)
 		if err != nil {
 			return err
@@ -104,7 +105,7 @@ func sameFile(other, path string, st *unix.Stat_t) (bool, error) {
 			return false, err
 		}
 	}
-	if fmt.Sprint(attributes[0]) != fmt.Sprint(attributes[1]) { // fmt sorts map keys
+	if !maps.Equal(attributes[0], attributes[1]) {
 		return false, nil
 	}
 	return sameContent(other, path)
@@ -154,10 +155,8 @@ func linkSame(base, root *os.Root, h *tar.Header) error {
 
 // linkInto creates name in root as a hard link to f.
 func linkInto(root *os.Root, name string, f *os.File) error {
-	if parent := filepath.Dir(name); parent != "." {
-		if err := root.MkdirAll(parent, 0o755); err != nil {
-			return err
-		}
+	if err := root.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+		return err
 	}
 	dir, err := root.Open(filepath.Dir(name))
 	if err != nil {
@@ -209,7 +208,7 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 	}
 	var write func(dir string) error
 	if id != "" {
-		write = func(dir string) error { return copyTree(ctx, s.SnapshotPath(v.Name, id), dir) }
+		write = func(dir string) error { return copyTree(ctx, s.SnapshotPath(v.Name, id), dir, nil) }
 	}
 	if snap.Moved {
 		err = s.promote(snap, next)

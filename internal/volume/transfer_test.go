@@ -19,7 +19,7 @@ import (
 func transfer(t *testing.T, from, to *Store, snap Snapshot, base time.Time) (Snapshot, int) {
 	t.Helper()
 	var wire bytes.Buffer
-	must(t, from.Send(t.Context(), snap.Volume, snap.ID, base, true, &wire))
+	must(t, from.Send(t.Context(), snap.Volume, snap.ID, base, &wire))
 	size := wire.Len()
 	got, err := to.Receive(t.Context(), Snapshot{Volume: snap.Volume, Created: snap.Created, From: "n1", Scheduled: true}, base, &wire)
 	must(t, err)
@@ -43,7 +43,7 @@ func TestSnapshotTransfer(t *testing.T) {
 	second, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	var wire bytes.Buffer
-	must(t, here.Send(t.Context(), "data", second.ID, first.Created, true, &wire))
+	must(t, here.Send(t.Context(), "data", second.ID, first.Created, &wire))
 	if wire.Len() > whole/10 {
 		t.Errorf("%d bytes for what changed, of %d", wire.Len(), whole)
 	}

@@ -72,12 +72,11 @@ func New(cfg Config) *Manager {
 }
 
 const (
-	pollInterval   = time.Second
-	retryAfter     = time.Minute
-	writeLimit     = 10 * time.Second
-	stalledFor     = 30 * time.Second
-	baseInQuery    = "base"
-	patchesInQuery = "patches"
+	pollInterval = time.Second
+	retryAfter   = time.Minute
+	writeLimit   = 10 * time.Second
+	stalledFor   = 30 * time.Second
+	baseInQuery  = "base"
 )
 
 // Path is the URL path at which a node serves its snapshots on the cluster port.
@@ -305,7 +304,7 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 	defer stalled.Stop()
 	from := "https://" + b.Node + Path + "/" + url.PathEscape(b.Volume) + "/" + url.PathEscape(b.Snapshot)
 	if !base.IsZero() {
-		from += "?" + patchesInQuery + "=1&" + baseInQuery + "=" + url.QueryEscape(base.Format(time.RFC3339Nano))
+		from += "?" + baseInQuery + "=" + url.QueryEscape(base.Format(time.RFC3339Nano))
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, from, nil)
 	if err != nil {

@@ -40,7 +40,7 @@ func (k *Manager) send(w http.ResponseWriter, r *http.Request, node string) {
 		http.Error(w, "no such snapshot", http.StatusNotFound)
 		return
 	}
-	if err := k.Volumes.Send(r.Context(), name, id, base, r.URL.Query().Has(patchesInQuery), w); err != nil {
+	if err := k.Volumes.Send(r.Context(), name, id, base, w); err != nil {
 		k.Log.Warn("send a snapshot", "peer", node, "volume", name, "err", err)
 		panic(http.ErrAbortHandler) // so that the truncated response does not look complete
 	}
