@@ -11,7 +11,6 @@ import (
 	"encoding/hex"
 	"encoding/pem"
 	"fmt"
-	"math/big"
 	"net/url"
 	"slices"
 	"time"
@@ -51,7 +50,7 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 		return nil, fmt.Errorf("generate the CA key: %w", err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{CommonName: "holdfast cluster " + cluster}, IsCA: true, BasicConstraintsValid: true,
+		Subject: pkix.Name{CommonName: "holdfast cluster " + cluster}, IsCA: true, BasicConstraintsValid: true,
 		MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-backdate(authorityLife)), NotAfter: now.Add(authorityLife),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
@@ -174,8 +173,8 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 		g.Life = DefaultLife
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{CommonName: g.Identity.ID, Organization: []string{"holdfast"}},
-		URIs: []*url.URL{g.Identity.uri()}, KeyUsage: x509.KeyUsageDigitalSignature,
+		Subject: pkix.Name{CommonName: g.Identity.ID, Organization: []string{"holdfast"}},
+		URIs:    []*url.URL{g.Identity.uri()}, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: g.Now.Add(-backdate(g.Life)), NotAfter: g.Now.Add(g.Life),
 	}
 	if g.Identity.Kind == NodeKind {
@@ -209,13 +208,6 @@ func Request(key *ecdsa.PrivateKey) ([]byte, error) {
 		return nil, fmt.Errorf("create certificate request: %w", err)
 	}
 	return der, nil
-}
-
-func serial() *big.Int {
-	var b [16]byte
-	rand.Read(b[:])
-	b[0] &= 0x7f
-	return new(big.Int).SetBytes(b[:])
 }
 
 func encodeCertificate(der []byte) []byte {

@@ -190,12 +190,9 @@ func (c *Credentials) Identity() Identity {
 func (c *Credentials) Member() bool { return c.Identity().Member }
 
 // RenewAt returns when the certificate should be renewed, which is when a third of its lifetime is
-// left. A node certificate without AnyNodeName is due at once.
+// left.
 func (c *Credentials) RenewAt() time.Time {
 	leaf := c.certificate().Leaf
-	if len(leaf.DNSNames) > 0 && !slices.Contains(leaf.DNSNames, AnyNodeName) {
-		return leaf.NotBefore
-	}
 	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
 }
 

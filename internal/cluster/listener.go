@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -103,7 +104,7 @@ func (s *Listener) serveConn(ctx context.Context, raw *tracked, config *tls.Conf
 		conn.Close()
 		return
 	}
-	name, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix)
+	name, stream := strings.CutPrefix(state.NegotiatedProtocol, streamPrefix)
 	if !stream && (s.HTTP != nil || s.Join != nil) {
 		requests.push(ctx, conn)
 		return
@@ -112,13 +113,6 @@ func (s *Listener) serveConn(ctx context.Context, raw *tracked, config *tls.Conf
 	if handle := s.Streams[name]; handle != nil && known && id.Kind == NodeKind && requireReader(raw.Conn) == nil {
 		handle(ctx, &Conn{Conn: conn, Peer: id})
 	}
-}
-
-func cutPrefix(text, prefix string) (rest string, ok bool) {
-	if len(text) > len(prefix) && text[:len(prefix)] == prefix {
-		return text[len(prefix):], true
-	}
-	return text, false
 }
 
 // tls returns the server configuration. It requests a client certificate, which only joining
@@ -133,7 +127,7 @@ func (s *Listener) tls() *tls.Config {
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.Credentials.certificate(), nil },
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if len(state.PeerCertificates) == 0 {
-				if _, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix); stream {
+				if _, stream := strings.CutPrefix(state.NegotiatedProtocol, streamPrefix); stream {
 					return holdfast.Errorf(holdfast.ErrInvalid, "a stream requires a cluster certificate")
 				}
 				return nil

@@ -220,18 +220,14 @@ func (ms *Membership) renewOwn(ctx context.Context) error {
 func (ms *Membership) RenewCertificates(ctx context.Context) error {
 	const again = 10 * time.Minute // retry delay after a failure
 	for wait := time.Until(ms.creds.RenewAt()); ; {
-		timer := time.NewTimer(max(0, wait))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if pause.For(ctx, wait) != nil {
 			return context.Cause(ctx)
 		}
 		err := ms.renew(ctx)
 		if wait = time.Until(ms.creds.RenewAt()); err != nil {
 			ms.cfg.Log.Warn("renew certificate", "err", err, "renew_at", ms.creds.RenewAt())
 		}
-		if err != nil || wait <= 0 { // a member of an older version issues certificates that are due at once
+		if err != nil || wait <= 0 { // a signer whose clock is behind issues certificates that are due at once
 			wait = again
 		}
 	}
@@ -263,8 +259,8 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 				ms.cfg.Log.Warn("change membership", "change", change.String(), "err", err)
 			}
 		}
-		if err := pause.For(ctx, wait); err != nil {
-			return err
+		if pause.For(ctx, wait) != nil {
+			return context.Cause(ctx)
 		}
 	}
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -271,11 +272,7 @@ func (ms *Membership) retry(ctx context.Context, what string, f func() error) er
 		if first {
 			ms.cfg.Log.Warn(what, "err", err)
 		}
-		timer := time.NewTimer(time.Second)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if pause.For(ctx, time.Second) != nil {
 			return errors.Join(context.Cause(ctx), err)
 		}
 	}
