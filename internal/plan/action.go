@@ -3,7 +3,7 @@
 // randomness. Plan computes the leader's next actions. Deploy, Down, Scale and similar functions
 // handle user requests. The CLI prints the same actions that are applied to the store.
 //
-// It may import package holdfast, its own subpackages, internal/store (for snapshots and
+// It may import package holdfast, api (for its report types), its own subpackages, internal/store (for snapshots and
 // transactions), internal/network/ipam and libraries.
 package plan
 

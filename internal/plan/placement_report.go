@@ -9,41 +9,16 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// PlacementReport explains where the replicas of a service are placed and why.
-type PlacementReport struct {
-	App     string          `json:"app"`
-	Service string          `json:"service"`
-	Mode    holdfast.Mode   `json:"mode"`
-	Note    string          `json:"note,omitempty"` // why the service as a whole has or gets no replicas
-	Slots   []SlotPlacement `json:"slots"`
-	// Unused are the nodes that have no replica of a global service, and why.
-	Unused []place.Verdict `json:"unused,omitempty"`
-}
-
-// SlotPlacement explains the placement of one slot.
-type SlotPlacement struct {
-	Slot    int            `json:"slot"`
-	Replica string         `json:"replica,omitempty"` // "" if there is none
-	Release int            `json:"release,omitempty"` // of Replica
-	Node    string         `json:"node,omitempty"`    // ID
-	State   holdfast.State `json:"state,omitempty"`
-	// Placed is the reason recorded when the replica was placed on Node.
-	Placed string `json:"placed,omitempty"`
-	// WaitReason is why the slot has no replica, or why its replica is stopping.
-	WaitReason string `json:"waitReason,omitempty"`
-	// Nodes ranks each node, best first, as if the slot were placed now.
-	Nodes []place.Verdict `json:"nodes,omitempty"`
-}
-
 // ExplainPlacement reports where the replicas of a service are and why, at time now. It returns
 // ErrNotFound if the service does not exist.
-func ExplainPlacement(snap *store.Snapshot, app, service string, now time.Time) (*PlacementReport, error) {
+func ExplainPlacement(snap *store.Snapshot, app, service string, now time.Time) (api.PlacementReport, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
-		return nil, err
+		return api.PlacementReport{}, err
 	}
 	// Run a real plan and discard its actions.
 	p := newPlanner(snap, now, rand.New(rand.NewPCG(0, 0)))
@@ -52,7 +27,7 @@ func ExplainPlacement(snap *store.Snapshot, app, service string, now time.Time) 
 	w := p.reconcilerFor(s)
 	there := slices.Clone(w.all)
 	w.plan()
-	out := &PlacementReport{App: app, Service: service, Mode: rel.Spec.Mode, Note: w.note(), Slots: []SlotPlacement{}}
+	out := api.PlacementReport{App: app, Service: service, Mode: rel.Spec.Mode, Note: w.note(), Slots: []api.SlotPlacement{}}
 	told := make(map[string]bool)
 	for _, slot := range w.slots {
 		for _, at := range w.slotPlacements(slot, there) {
@@ -87,14 +62,14 @@ func (w *serviceReconciler) note() string {
 	return w.svc.Backoff.Reason
 }
 
-func slotPlacement(r *replica) SlotPlacement {
-	return SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: cmp.Or(r.st.Pod.Node, r.Node), State: r.st.State, Placed: r.Placed, WaitReason: r.StopReason}
+func slotPlacement(r *replica) api.SlotPlacement {
+	return api.SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: cmp.Or(r.st.Pod.Node, r.Node), State: r.st.State, Placed: r.Placed, WaitReason: r.StopReason}
 }
 
 // slotPlacements describes the replicas that a slot had before planning, or why it has none.
-func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []SlotPlacement {
+func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []api.SlotPlacement {
 	verdicts, waits := w.verdicts(s)
-	var out []SlotPlacement
+	var out []api.SlotPlacement
 	for _, list := range [][]*replica{s.news, s.olds, s.stopping} {
 		for _, r := range list {
 			if slices.Contains(there, r) {
@@ -103,7 +78,7 @@ func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []SlotPlac
 		}
 	}
 	if len(out) == 0 {
-		out = append(out, SlotPlacement{Slot: s.number, WaitReason: cmp.Or(w.waitsIn(s), waits)})
+		out = append(out, api.SlotPlacement{Slot: s.number, WaitReason: cmp.Or(w.waitsIn(s), waits)})
 	}
 	for i := range out {
 		out[i].Nodes = verdicts
@@ -129,7 +104,7 @@ func (w *serviceReconciler) waitsIn(s *slot) string {
 }
 
 // verdicts returns the placement verdict on each node for slot s, and a one-line summary.
-func (w *serviceReconciler) verdicts(s *slot) ([]place.Verdict, string) {
+func (w *serviceReconciler) verdicts(s *slot) ([]api.NodeVerdict, string) {
 	want, waits := w.want(w.target, s)
 	if waits != "" || w.delegates {
 		return nil, waits
@@ -139,11 +114,11 @@ func (w *serviceReconciler) verdicts(s *slot) ([]place.Verdict, string) {
 }
 
 // unused returns the verdicts on the nodes that have no slot of a global service.
-func (w *serviceReconciler) unused() []place.Verdict {
+func (w *serviceReconciler) unused() []api.NodeVerdict {
 	has := make(map[string]bool)
 	for _, s := range w.slots {
 		has[s.pin] = true
 	}
 	verdicts := place.Explain(w.candidates(&slot{}), place.Want{Spec: &w.target.Spec})
-	return slices.DeleteFunc(verdicts, func(v place.Verdict) bool { return has[v.Node] })
+	return slices.DeleteFunc(verdicts, func(v api.NodeVerdict) bool { return has[v.Node] })
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/plan"
-	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -386,9 +386,9 @@ func (s *scripted) why(service string) string {
 	return out.String()
 }
 
-func (s *scripted) verdicts(out *strings.Builder, all []place.Verdict) {
+func (s *scripted) verdicts(out *strings.Builder, all []api.NodeVerdict) {
 	for _, v := range all {
-		fmt.Fprintf(out, "  %s: %s\n", v.Node, v)
+		fmt.Fprintf(out, "  %s: %s\n", v.Node, v.Summary)
 	}
 }
 

@@ -100,13 +100,8 @@ func (s *Server) nodeImpact(ctx context.Context, in *NodePath) (api.NodeImpact, 
 		return api.NodeImpact{}, err
 	}
 	impacts, losesQuorum := safety.OfNode(snap, node)
-	out := api.NodeImpact{LosesQuorum: losesQuorum, Services: []api.ServiceImpact{}}
-	for _, i := range impacts {
-		if callerIn(ctx).sees(i.App) {
-			out.Services = append(out.Services, api.ServiceImpact{App: i.App, Service: i.Service, Down: faultOutcome(i.Down), Lost: faultOutcome(i.Lost)})
-		}
-	}
-	return out, nil
+	visible := filterVisible(ctx, impacts, func(c caller, i api.ServiceImpact) bool { return c.sees(i.App) })
+	return api.NodeImpact{LosesQuorum: losesQuorum, Services: visible}, nil
 }
 
 func (s *Server) samples(ctx context.Context, in *ServicePath) ([]api.Sample, error) {

@@ -85,11 +85,7 @@ func (s *Server) singlePoints(_ context.Context, in *AppPath) ([]api.SinglePoint
 	if snap.Nodes.Len() < 2 || snap.OnKubernetes() {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this report needs a cluster of machines: see holdfast safety")
 	}
-	out := []api.SinglePoint{}
-	for _, p := range safety.SinglePoints(snap, in.App) {
-		out = append(out, api.SinglePoint(p))
-	}
-	return out, nil
+	return append([]api.SinglePoint{}, safety.SinglePoints(snap, in.App)...), nil
 }
 
 func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, error) {
@@ -100,7 +96,7 @@ func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, err
 	out := []api.SafetyReport{}
 	for _, svc := range snap.Services.All(in.App + "/") {
 		if r := safety.Of(snap, svc); r != nil {
-			out = append(out, safetyReport(r))
+			out = append(out, *r)
 		}
 	}
 	return out, nil
@@ -127,11 +123,7 @@ func (s *Server) placement(_ context.Context, in *ServicePath) (api.PlacementRep
 	if _, err := viewOneService(snap, in.App, in.Service); err != nil {
 		return api.PlacementReport{}, err
 	}
-	out, err := plan.ExplainPlacement(snap, in.App, in.Service, s.cfg.Now())
-	if err != nil {
-		return api.PlacementReport{}, err
-	}
-	return placementReport(out), nil
+	return plan.ExplainPlacement(snap, in.App, in.Service, s.cfg.Now())
 }
 
 type scaleInput struct {

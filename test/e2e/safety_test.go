@@ -13,7 +13,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 	"github.com/holdfast/holdfast/test/netlab"
@@ -86,7 +85,7 @@ type safetyLab struct {
 
 // safetyCase causes one fault of the safety report.
 type safetyCase struct {
-	fault    safety.Fault
+	fault    api.Fault
 	cause    func()
 	gateways []*netlab.Node // that run during the fault
 	repair   func()
@@ -99,13 +98,13 @@ func TestSafetyPredictsEachFault(t *testing.T) {
 	all, victim := l.segment.Nodes, []*netlab.Node{l.victim}
 	nothing := func() {}
 	for _, e := range []safetyCase{
-		{safety.ReplicaDies, l.killReplicas, all, nothing, false},
-		{safety.AgentRestarts, func() { l.victim.StopAgent(); l.victim.StartAgain() }, all, nothing, true},
-		{safety.AgentDown, func() { l.victim.KillAgent(); l.awaitDead() }, all, l.victim.StartAgain, true},
-		{safety.NodeDown, func() { l.segment.Isolate(l.victim); l.awaitDead() }, l.others, func() { l.segment.Heal() }, true},
-		{safety.QuorumLost, func() { powerOff(l.others) }, victim, func() { netlab.PowerOn(l.others...) }, true},
-		{safety.PowerCut, func() { powerOff(all); netlab.PowerOn(all...) }, all, nothing, false},
-		{safety.NodeLost, func() { l.victim.PowerOff(); l.awaitDead() }, l.others, l.replaceVictim, false},
+		{api.FaultReplicaDies, l.killReplicas, all, nothing, false},
+		{api.FaultAgentRestarts, func() { l.victim.StopAgent(); l.victim.StartAgain() }, all, nothing, true},
+		{api.FaultAgentDown, func() { l.victim.KillAgent(); l.awaitDead() }, all, l.victim.StartAgain, true},
+		{api.FaultNodeDown, func() { l.segment.Isolate(l.victim); l.awaitDead() }, l.others, func() { l.segment.Heal() }, true},
+		{api.FaultQuorumLost, func() { powerOff(l.others) }, victim, func() { netlab.PowerOn(l.others...) }, true},
+		{api.FaultPowerCut, func() { powerOff(all); netlab.PowerOn(all...) }, all, nothing, false},
+		{api.FaultNodeLost, func() { l.victim.PowerOff(); l.awaitDead() }, l.others, l.replaceVictim, false},
 	} {
 		l.try(e)
 	}
@@ -145,7 +144,7 @@ func (l *safetyLab) copyVolume() {
 		}
 		return errors.New("there is no copy")
 	})
-	if p := l.predictions(safety.NodeLost)["copied"]; !strings.Contains(p.Lost, "data written to shop_copied after") {
+	if p := l.predictions(api.FaultNodeLost)["copied"]; !strings.Contains(p.Lost, "data written to shop_copied after") {
 		l.T.Errorf("the copy does not count: %+v", p)
 	}
 }
@@ -172,7 +171,7 @@ func (l *safetyLab) try(e safetyCase) {
 	l.awaitServing(l.others, "probe")
 	for service, p := range predicted {
 		// Whether the surviving node had received the last writes is chance, so a loss must be predicted and need not occur.
-		chance := service == "volatile" && e.fault == safety.QuorumLost
+		chance := service == "volatile" && e.fault == api.FaultQuorumLost
 		if lost := !l.has(service, marker); (lost || chance) != p.DataLoss {
 			l.T.Errorf("%s: data lost: %t, predicted %+v", service, lost, p)
 		}
@@ -184,7 +183,7 @@ func (l *safetyLab) try(e safetyCase) {
 }
 
 // compare asks all services at once, and names those that serve although an outage is predicted, or the reverse.
-func (l *safetyLab) compare(gateways []*netlab.Node, predicted map[string]safety.Outcome) error {
+func (l *safetyLab) compare(gateways []*netlab.Node, predicted map[string]api.FaultOutcome) error {
 	var asking errgroup.Group
 	for service, p := range predicted {
 		asking.Go(func() error {
@@ -197,12 +196,12 @@ func (l *safetyLab) compare(gateways []*netlab.Node, predicted map[string]safety
 	return asking.Wait()
 }
 
-func (l *safetyLab) predictions(fault safety.Fault) map[string]safety.Outcome {
-	var reports []safety.Report
+func (l *safetyLab) predictions(fault api.Fault) map[string]api.FaultOutcome {
+	var reports []api.SafetyReport
 	l.runJSON(&reports, "safety")
-	out := map[string]safety.Outcome{}
+	out := map[string]api.FaultOutcome{}
 	for _, r := range reports {
-		out[r.Service] = r.Outcomes[slices.IndexFunc(r.Outcomes, func(o safety.Outcome) bool { return o.Fault == fault })]
+		out[r.Service] = r.Outcomes[slices.IndexFunc(r.Outcomes, func(o api.FaultOutcome) bool { return o.Fault == fault })]
 	}
 	return out
 }

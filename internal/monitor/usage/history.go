@@ -195,8 +195,7 @@ func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdv
 			continue
 		}
 		if rel, ok := snap.ReleaseOf(svc); ok {
-			advice := autoscale.Advise(rel.Spec.Resources, usageOf(a.Used))
-			a.CPU, a.Memory = api.ResourceUse(advice.CPU), api.ResourceUse(advice.Memory)
+			a.ResourceAdvice = autoscale.Advise(rel.Spec.Resources, usageOf(a.Used))
 			out = append(out, *a)
 		}
 	}

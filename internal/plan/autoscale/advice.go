@@ -3,15 +3,12 @@ package autoscale
 import (
 	"math"
 
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Histogram counts values in buckets that are 5% wide. The zero value is empty.
-type Histogram struct {
-	Buckets map[int]uint64 `json:"buckets,omitempty"`
-	N       uint64         `json:"n"`
-	Max     float64        `json:"max"`
-}
+type Histogram api.Histogram
 
 const bucketWidth = 1.05
 
@@ -64,24 +61,6 @@ func (u *Used) Merge(o *Used) {
 	u.Memory.Merge(&o.Memory)
 }
 
-// Advice holds the observed usage of one replica and the recommended reservations and limits.
-type Advice struct {
-	CPU    Use `json:"cpu"`    // cores
-	Memory Use `json:"memory"` // bytes
-}
-
-// Use holds the observed usage, current settings and recommended settings for one resource. Zero
-// means unset.
-type Use struct {
-	P50       float64 `json:"p50"`
-	P95       float64 `json:"p95"`
-	Max       float64 `json:"max"`
-	Reserved  float64 `json:"reserved,omitempty"`
-	Limit     float64 `json:"limit,omitempty"`
-	Reserve   float64 `json:"reserve"`   // recommended reservation
-	LimitedTo float64 `json:"limitedTo"` // recommended limit
-}
-
 // Headroom over the observed usage. A reservation covers the 95th percentile. A limit is well above
 // the maximum, because reaching it throttles (CPU) or kills (memory) the replica.
 const (
@@ -93,8 +72,8 @@ const (
 )
 
 // Advise returns recommendations for replicas with resources r and usage u.
-func Advise(r holdfast.Resources, u *Used) Advice {
-	a := Advice{CPU: useOf(&u.CPU), Memory: useOf(&u.Memory)}
+func Advise(r holdfast.Resources, u *Used) api.ResourceAdvice {
+	a := api.ResourceAdvice{CPU: useOf(&u.CPU), Memory: useOf(&u.Memory)}
 	a.CPU.Reserved, a.CPU.Limit = r.ReservedCPUs, r.CPUs
 	a.CPU.Reserve = roundUp(max(a.CPU.P95*reserveRoom, leastCPU), leastCPU)
 	a.CPU.LimitedTo = roundUp(max(a.CPU.Max*cpuLimitRoom, 10*leastCPU), 10*leastCPU)
@@ -104,6 +83,8 @@ func Advise(r holdfast.Resources, u *Used) Advice {
 	return a
 }
 
-func useOf(s *Histogram) Use { return Use{P50: s.Quantile(0.5), P95: s.Quantile(0.95), Max: s.Max} }
+func useOf(s *Histogram) api.ResourceUse {
+	return api.ResourceUse{P50: s.Quantile(0.5), P95: s.Quantile(0.95), Max: s.Max}
+}
 
 func roundUp(v, unit float64) float64 { return math.Ceil(v/unit-1e-9) * unit }

@@ -16,5 +16,5 @@
 // Every signal is a load and a capacity per replica. For Latency, the load is the request rate and
 // the capacity is learned (see pace).
 //
-// It may import only package holdfast and libraries.
+// It may import only package holdfast, api (for its report types) and libraries.
 package autoscale

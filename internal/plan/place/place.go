@@ -1,5 +1,5 @@
 // Package place chooses the node for a replica and explains the choice. It is pure and imports only
-// package holdfast and a B-tree library.
+// package holdfast, api (for its report types) and a B-tree library.
 //
 // Choose and Explain examine every node. Index and Search make the same choice but examine only a
 // few.
@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -70,18 +71,18 @@ func Choose(nodes []Node, want Want) Choice {
 	if why := waitsForPin(nodes, want); why != "" {
 		return Choice{Reason: why}
 	}
-	verdicts := Explain(nodes, want)
+	verdicts := judge(nodes, want)
 	if len(verdicts) == 0 || len(verdicts[0].Refused) > 0 {
 		return Choice{Reason: noneFits(verdicts)}
 	}
 	return chosen(verdicts[0], want)
 }
 
-func chosen(best Verdict, want Want) Choice {
+func chosen(best api.NodeVerdict, want Want) Choice {
 	if want.Pin != "" && len(best.Waived) == 0 {
 		return Choice{Node: best.Node, Reason: want.PinReason}
 	}
-	return Choice{Node: best.Node, Reason: best.String()}
+	return Choice{Node: best.Node, Reason: summary(best)}
 }
 
 // waitsForPin returns a reason if the pinned node is unavailable, or else "".
@@ -362,7 +363,7 @@ func spreadValue(n *holdfast.Node, st *holdfast.NodeStatus, over string) string 
 }
 
 // noneFits summarizes the first rejection reason of each node.
-func noneFits(verdicts []Verdict) string {
+func noneFits(verdicts []api.NodeVerdict) string {
 	if len(verdicts) == 0 {
 		return "there is no node"
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/tidwall/btree"
 
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -136,7 +137,7 @@ func (s *Search) Choose(want Want, freed []Freed) Choice {
 		return Choice{}
 	}
 	_, despite := refusals(best.node, &want)
-	return chosen(Verdict{Node: best.node.ID, Waived: despite, Score: s.score(best)}, want)
+	return chosen(api.NodeVerdict{Node: best.node.ID, Waived: despite, Score: s.score(best)}, want)
 }
 
 // setApart returns copies of the nodes in freed with those resources released, and subtracts the
@@ -206,7 +207,7 @@ func (s *Search) pinned(want Want, apart map[string]*Node) Choice {
 		return Choice{}
 	}
 	_, despite := refusals(n, &want)
-	return chosen(Verdict{Node: n.ID, Waived: despite}, want)
+	return chosen(api.NodeVerdict{Node: n.ID, Waived: despite}, want)
 }
 
 // candidate is a node with its complete sort key.
@@ -228,11 +229,11 @@ func (s *Search) candidate(n *Node) candidate {
 	return c
 }
 
-func (s *Search) score(c candidate) Score {
-	out := Score{Emulated: c.emulated, Cooldown: !c.node.Stable, MemoryPressure: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
+func (s *Search) score(c candidate) api.NodeScore {
+	out := api.NodeScore{Emulated: c.emulated, Cooldown: !c.node.Stable, MemoryPressure: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
 	out.Binpack = s.spec.Placement.Binpack
 	for i, label := range spreadOver(s.spec) {
-		out.Domains = append(out.Domains, Count{domain(c.node, label), c.counts[i]})
+		out.Domains = append(out.Domains, api.DomainCount{Domain: domain(c.node, label), Own: c.counts[i]})
 	}
 	return out
 }

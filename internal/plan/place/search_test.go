@@ -157,7 +157,7 @@ func TestExplain(t *testing.T) {
 		"e [is dead]: 0 of the service on it, 0 % reserved, 0 replicas in total",
 	}
 	for i, v := range place.Explain(nodes, place.Want{Spec: &spec}) {
-		if got := fmt.Sprintf("%s %v: %s", v.Node, v.Refused, v.Score); got != want[i] {
+		if got := fmt.Sprintf("%s %v: %s", v.Node, v.Refused, place.DescribeScore(v.Score)); got != want[i] {
 			t.Errorf("got  %s\nwant %s", got, want[i])
 		}
 	}

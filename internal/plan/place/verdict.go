@@ -6,73 +6,56 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// Verdict is the placement evaluation of one node.
-type Verdict struct {
-	Node    string   `json:"node"`              // ID
-	Refused []string `json:"refused,omitempty"` // all reasons why it cannot take the replica; empty if it can
-	Waived  []string `json:"waived,omitempty"`  // reasons that are waived because it is the only node
-	Score   Score    `json:"score"`
-}
-
-// String describes the rejection reasons, or else the waived reasons, or else the score.
-func (v Verdict) String() string {
+// summary describes the rejection reasons, or else the waived reasons, or else the score.
+func summary(v api.NodeVerdict) string {
 	if len(v.Refused) > 0 {
 		return "no: " + strings.Join(v.Refused, "; ")
 	}
 	if len(v.Waived) > 0 {
 		return "the only node, although it " + strings.Join(v.Waived, " and ")
 	}
-	return v.Score.String()
-}
-
-// Score ranks the nodes that fit. Fields are compared in order, and lower is better.
-type Score struct {
-	Emulated       bool    `json:"emulated,omitempty"`       // the replica's virtual machine would run under emulation
-	Cooldown       bool    `json:"cooldown,omitempty"`       // in a cooldown after flapping
-	MemoryPressure bool    `json:"memoryPressure,omitempty"` // under memory pressure, regardless of reservations
-	Domains        []Count `json:"domains"`
-	Failures       int     `json:"failures,omitempty"` // recent failures of the service
-	Own            int     `json:"own"`                // replicas of the service
-	Load           int     `json:"load"`               // the higher of CPU and memory allocation, in percent; limits count where there is no reservation
-	Replicas       int     `json:"replicas"`           // of any service
-	Binpack        bool    `json:"binpack,omitempty"`  // higher is better for Load and Replicas
-}
-
-// Count is how many replicas of the service are in one failure domain.
-type Count struct {
-	Domain string `json:"domain"` // label=value
-	Own    int    `json:"own"`
+	return DescribeScore(v.Score)
 }
 
 // Explain returns a verdict for each node: those that fit, best first, then the others by ID.
 // Choose picks the first that fits.
-func Explain(nodes []Node, want Want) []Verdict {
+func Explain(nodes []Node, want Want) []api.NodeVerdict {
+	out := judge(nodes, want)
+	for i := range out {
+		out[i].Summary = summary(out[i])
+	}
+	return out
+}
+
+// judge is Explain without the summaries.
+func judge(nodes []Node, want Want) []api.NodeVerdict {
 	counts := countDomains(nodes, spreadOver(want.Spec))
-	out := make([]Verdict, len(nodes))
+	out := make([]api.NodeVerdict, len(nodes))
 	for i := range nodes {
 		n := &nodes[i]
-		out[i] = Verdict{Node: n.ID, Score: score(n, want.Spec, counts)}
+		out[i] = api.NodeVerdict{Node: n.ID, Score: score(n, want.Spec, counts)}
 		out[i].Refused, out[i].Waived = refusals(n, &want)
 	}
-	slices.SortFunc(out, func(a, b Verdict) int {
+	slices.SortFunc(out, func(a, b api.NodeVerdict) int {
 		refused := cmp.Compare(min(len(a.Refused), 1), min(len(b.Refused), 1))
 		if refused == 0 && len(a.Refused) == 0 {
-			return cmp.Or(a.Score.compare(b.Score), cmp.Compare(a.Node, b.Node))
+			return cmp.Or(compareScores(a.Score, b.Score), cmp.Compare(a.Node, b.Node))
 		}
 		return cmp.Or(refused, cmp.Compare(a.Node, b.Node))
 	})
 	return out
 }
 
-func score(n *Node, spec *holdfast.Spec, counts map[string]int) Score {
-	s := Score{Emulated: n.emulates(spec), Cooldown: !n.Stable, MemoryPressure: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
+func score(n *Node, spec *holdfast.Spec, counts map[string]int) api.NodeScore {
+	s := api.NodeScore{Emulated: n.emulates(spec), Cooldown: !n.Stable, MemoryPressure: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
 	s.Binpack = spec.Placement.Binpack
 	for _, label := range spreadOver(spec) {
 		d := domain(n, label)
-		s.Domains = append(s.Domains, Count{d, counts[d]})
+		s.Domains = append(s.Domains, api.DomainCount{Domain: d, Own: counts[d]})
 	}
 	return s
 }
@@ -88,9 +71,9 @@ func countDomains(nodes []Node, spread []string) map[string]int {
 	return counts
 }
 
-// compare orders scores, the best first.
-func (s Score) compare(o Score) int {
-	domains := slices.CompareFunc(s.Domains, o.Domains, func(a, b Count) int { return cmp.Compare(a.Own, b.Own) })
+// compareScores orders scores, the best first.
+func compareScores(s, o api.NodeScore) int {
+	domains := slices.CompareFunc(s.Domains, o.Domains, func(a, b api.DomainCount) int { return cmp.Compare(a.Own, b.Own) })
 	return cmp.Or(
 		FalseFirst(s.Emulated, o.Emulated),
 		FalseFirst(s.Cooldown || s.MemoryPressure, o.Cooldown || o.MemoryPressure), domains, cmp.Compare(s.Failures, o.Failures), cmp.Compare(s.Own, o.Own),
@@ -117,8 +100,8 @@ func FalseFirst(a, b bool) int {
 	return 1
 }
 
-// String describes the score, most significant part first. It omits unnamed domains.
-func (s Score) String() string {
+// DescribeScore describes a score, most significant part first. It omits unnamed domains.
+func DescribeScore(s api.NodeScore) string {
 	var b strings.Builder
 	if s.Emulated {
 		b.WriteString("uses emulation, ")

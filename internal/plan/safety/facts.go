@@ -17,7 +17,7 @@ import (
 // facts are the inputs to the predictions for one service.
 type facts struct {
 	spec     *holdfast.Spec
-	down     string          // see Report.Down
+	down     string          // see api.SafetyReport.Down
 	ready    int             // replicas
 	runsOn   map[string]bool // nodes with a ready replica
 	machines map[string]bool // the same, but Kubernetes' nodes instead of virtual ones

@@ -6,23 +6,18 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan/imagecopy"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// Impact is what the failure of one node would do to a service.
-type Impact struct {
-	App, Service string
-	Down, Lost   Outcome // for NodeDown and NodeLost
-}
-
 // OfNode predicts the failure of one node, where Of assumes the worst one. It returns the affected services. node is an ID or, on
 // Kubernetes, the name of a machine, which is assumed to run a member too.
-func OfNode(snap *store.Snapshot, node string) (impacts []Impact, losesQuorum bool) {
+func OfNode(snap *store.Snapshot, node string) (impacts []api.ServiceImpact, losesQuorum bool) {
 	return ofNode(snap, node, "")
 }
 
 // ofNode is OfNode for the services whose keys start with prefix.
-func ofNode(snap *store.Snapshot, node, prefix string) (impacts []Impact, losesQuorum bool) {
+func ofNode(snap *store.Snapshot, node, prefix string) (impacts []api.ServiceImpact, losesQuorum bool) {
 	st := snap.NodeStatus(node)
 	cluster := &facts{spec: &holdfast.Spec{}}
 	cluster.gatherNodes(snap)
@@ -42,7 +37,7 @@ func ofNode(snap *store.Snapshot, node, prefix string) (impacts []Impact, losesQ
 		voters := snap.SessionVoters(store.ServiceKey(svc.App, cmp.Or(rel.Spec.Sessions.GuestOf(), svc.Name)))
 		if down, lost := f.predictionsFor(snap, svc, node, voters); down != nil {
 			down, lost = withSessionQuorum(snap, voters, node, down), withSessionQuorum(snap, voters, node, lost)
-			impacts = append(impacts, Impact{App: svc.App, Service: svc.Name, Down: f.outcome(NodeDown, down), Lost: f.outcome(NodeLost, lost)})
+			impacts = append(impacts, api.ServiceImpact{App: svc.App, Service: svc.Name, Down: f.outcome(api.FaultNodeDown, down), Lost: f.outcome(api.FaultNodeLost, lost)})
 		}
 	}
 	return impacts, !cluster.spareMember()
@@ -150,7 +145,7 @@ func withSessionQuorum(snap *store.Snapshot, voters []string, node string, predi
 		if !o.Outage {
 			o.fails("until the session store has quorum again", "")
 		}
-		if o.Fault == NodeLost && !o.DataLoss {
+		if o.Fault == api.FaultNodeLost && !o.DataLoss {
 			o.loses("the sessions that no other live node has", "keep three members alive")
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -71,7 +72,7 @@ func TestAReplicaMustFitElsewhere(t *testing.T) {
 		snap := cluster(holdfast.Stateless, nil, 3, 3, 1, &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: spec},
 			&holdfast.Node{ID: "b", MemBytes: spare}, &holdfast.Node{ID: "c", MemBytes: 1 << 30})
 		impacts, _ := safety.OfNode(snap, "a")
-		if worst := outcome(snap, safety.NodeDown); impacts[0].Down != worst || worst.Safe != safe {
+		if worst := outcome(snap, api.FaultNodeDown); impacts[0].Down != worst || worst.Safe != safe {
 			t.Errorf("with %d bytes to spare: %+v and %+v", spare, impacts[0].Down, worst)
 		}
 	}

@@ -5,22 +5,16 @@ import (
 	"slices"
 
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// SinglePoint is a single point of failure: the loss of one node causes an outage that lasts, or loses data.
-type SinglePoint struct {
-	Service        string   // "" if it concerns the whole app
-	Nodes          []string // names of the nodes, any one of which is enough; empty if that depends on DNS
-	Effect, Remedy string
-}
-
 // SinglePoints predicts the loss of each live node, and returns what app would not survive. Those of the whole app come first.
 // Services that are down already are left out.
-func SinglePoints(snap *store.Snapshot, app string) []SinglePoint {
+func SinglePoints(snap *store.Snapshot, app string) []api.SinglePoint {
 	points := entryPoints(snap, app)
-	add := func(node string, p SinglePoint) {
-		i := slices.IndexFunc(points, func(q SinglePoint) bool { return q.Service == p.Service && q.Effect == p.Effect })
+	add := func(node string, p api.SinglePoint) {
+		i := slices.IndexFunc(points, func(q api.SinglePoint) bool { return q.Service == p.Service && q.Effect == p.Effect })
 		if i < 0 {
 			i, points = len(points), append(points, p)
 		}
@@ -33,11 +27,11 @@ func SinglePoints(snap *store.Snapshot, app string) []SinglePoint {
 		}
 		impacts, losesQuorum := ofNode(snap, id, app+"/")
 		if losesQuorum {
-			add(n.Name, SinglePoint{Effect: "the cluster loses quorum, so nothing fails over", Remedy: "keep three members alive: holdfast node ls, holdfast node add"})
+			add(n.Name, api.SinglePoint{Effect: "the cluster loses quorum, so nothing fails over", Remedy: "keep three members alive: holdfast node ls, holdfast node add"})
 		}
 		for _, i := range impacts {
 			outage := i.Down.Outage && i.Down.Until != alreadyDown && !losesQuorum
-			p := SinglePoint{Service: i.Service, Remedy: cmp.Or(i.Lost.Remedy, i.Down.Remedy, "see holdfast safety "+i.Service)}
+			p := api.SinglePoint{Service: i.Service, Remedy: cmp.Or(i.Lost.Remedy, i.Down.Remedy, "see holdfast safety "+i.Service)}
 			switch {
 			case outage && i.Lost.DataLoss:
 				p.Effect = "down " + i.Down.Until + ". If the node never returns, it loses " + i.Lost.Lost
@@ -54,7 +48,7 @@ func SinglePoints(snap *store.Snapshot, app string) []SinglePoint {
 			add(n.Name, p)
 		}
 	}
-	slices.SortStableFunc(points, func(a, b SinglePoint) int { return cmp.Compare(a.Service, b.Service) })
+	slices.SortStableFunc(points, func(a, b api.SinglePoint) int { return cmp.Compare(a.Service, b.Service) })
 	return points
 }
 
@@ -76,7 +70,7 @@ func outageRemedy(snap *store.Snapshot, app, service string) string {
 }
 
 // entryPoints returns the single points of failure between app's clients and its services.
-func entryPoints(snap *store.Snapshot, app string) (points []SinglePoint) {
+func entryPoints(snap *store.Snapshot, app string) (points []api.SinglePoint) {
 	hasClients := false
 	for _, svc := range snap.Services.All(app + "/") {
 		rel, ok := snap.ReleaseOf(svc)
@@ -85,7 +79,7 @@ func entryPoints(snap *store.Snapshot, app string) (points []SinglePoint) {
 		}
 		hasClients = hasClients || len(rel.Spec.Routes)+len(rel.Spec.Ports) > 0
 		if rel.Spec.Mode != holdfast.Global && slices.ContainsFunc(rel.Spec.Ports, func(p holdfast.Port) bool { return p.Mode == "host" }) {
-			points = append(points, SinglePoint{
+			points = append(points, api.SinglePoint{
 				Service: svc.Name, Effect: "clients of a port with mode: host depend on the replica's node", Remedy: "remove mode: host, or set deploy.mode: global",
 			})
 		}
@@ -96,10 +90,10 @@ func entryPoints(snap *store.Snapshot, app string) (points []SinglePoint) {
 	return points
 }
 
-func ingressPoints(snap *store.Snapshot) (points []SinglePoint) {
+func ingressPoints(snap *store.Snapshot) (points []api.SinglePoint) {
 	in := snap.Ingress()
 	if len(in.FloatingIPs) == 0 && in.HealthPort == 0 {
-		return []SinglePoint{{
+		return []api.SinglePoint{{
 			Effect: "clients that use a node's own address lose the app with that node",
 			Remedy: "holdfast ingress add-ip ADDRESS, or use a load balancer with holdfast ingress set --health-port PORT",
 		}}
@@ -113,7 +107,7 @@ func ingressPoints(snap *store.Snapshot) (points []SinglePoint) {
 		return nodes
 	}
 	add := func(nodes []string, effect string) {
-		points = append(points, SinglePoint{Nodes: nodes, Effect: effect, Remedy: "fix the problems that holdfast ingress lists"})
+		points = append(points, api.SinglePoint{Nodes: nodes, Effect: effect, Remedy: "fix the problems that holdfast ingress lists"})
 	}
 	checked := reporting(func(s holdfast.IngressStatus) bool { return s.HealthPort == in.HealthPort && s.HealthError == "" })
 	if in.HealthPort != 0 && len(checked) < 2 {

@@ -2,7 +2,7 @@
 // state. It is pure. TestSafetyPredictsEachFault in test/e2e injects the faults and checks the
 // predictions.
 //
-// It may import package holdfast, internal/plan with imagecopy, liveness and place, and internal/store (for
+// It may import package holdfast, api (for its report types), internal/plan with imagecopy, liveness and place, and internal/store (for
 // snapshots).
 package safety
 
@@ -13,42 +13,12 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan/imagecopy"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.
-type Fault string
-
-// Faults.
-const (
-	ReplicaDies   Fault = "a replica dies"
-	AgentRestarts Fault = "an agent restarts"
-	AgentDown     Fault = "an agent stays down"
-	NodeDown      Fault = "a node is down"
-	NodeLost      Fault = "a node is lost for good"
-	QuorumLost    Fault = "quorum is lost" // predicted for the replicas on the surviving nodes
-	PowerCut      Fault = "all nodes lose power"
-)
-
-// Outcome is what a fault would do to a service.
-type Outcome struct {
-	Fault    Fault  `json:"fault"`
-	Safe     bool   `json:"safe"`             // neither DataLoss nor Outage
-	DataLoss bool   `json:"dataLoss"`         // state that was acknowledged to clients is lost
-	Outage   bool   `json:"outage"`           // requests at some running gateway fail until the fault is repaired
-	Lost     string `json:"lost"`             // description of what is lost, or "nothing"
-	Until    string `json:"until"`            // description of how long clients wait
-	Remedy   string `json:"remedy,omitempty"` // advice for making it safe
-}
-
-// Report holds the predicted outcome of each fault for one service.
-type Report struct {
-	App      string        `json:"app"`
-	Service  string        `json:"service"`
-	Kind     holdfast.Kind `json:"kind"`
-	Down     string        `json:"down,omitempty"` // why the service is down now; "" if it is up
-	Outcomes []Outcome     `json:"outcomes"`
-}
+// Outcome is the prediction of one fault while it is being made.
+type Outcome api.FaultOutcome
 
 // predictor predicts the faults whose outcome depends on the engine.
 type predictor interface {
@@ -60,7 +30,7 @@ type predictor interface {
 }
 
 // Of returns the report for a service, or nil if it has no release, is a job, or is being removed.
-func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
+func Of(snap *store.Snapshot, svc *holdfast.Service) *api.SafetyReport {
 	rel, ok := snap.ReleaseOf(svc)
 	if !ok || svc.Removing || rel.Spec.Mode == holdfast.Job {
 		return nil
@@ -75,19 +45,19 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 		}
 	}
 	kind, _ := rel.Spec.ReportedKind()
-	r := &Report{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
+	r := &api.SafetyReport{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
 	engine := f.engine(snap)
 	for _, row := range []struct {
-		fault   Fault
+		fault   api.Fault
 		predict func(*Outcome)
 	}{
-		{ReplicaDies, f.replicaDies},
-		{AgentRestarts, engine.agentRestarts},
-		{AgentDown, engine.agentDown},
-		{NodeDown, engine.nodeDown},
-		{NodeLost, engine.nodeLost},
-		{QuorumLost, engine.quorumLost},
-		{PowerCut, f.powerCut},
+		{api.FaultReplicaDies, f.replicaDies},
+		{api.FaultAgentRestarts, engine.agentRestarts},
+		{api.FaultAgentDown, engine.agentDown},
+		{api.FaultNodeDown, engine.nodeDown},
+		{api.FaultNodeLost, engine.nodeLost},
+		{api.FaultQuorumLost, engine.quorumLost},
+		{api.FaultPowerCut, f.powerCut},
 	} {
 		r.Outcomes = append(r.Outcomes, f.outcome(row.fault, row.predict))
 	}
@@ -104,7 +74,7 @@ func (f *facts) engine(snap *store.Snapshot) predictor {
 const alreadyDown = "it is already down"
 
 // outcome completes a prediction with the problems that the service already has.
-func (f *facts) outcome(fault Fault, predict func(*Outcome)) Outcome {
+func (f *facts) outcome(fault api.Fault, predict func(*Outcome)) api.FaultOutcome {
 	o := Outcome{Fault: fault, Until: "not at all"}
 	predict(&o)
 	f.lacksVolumes(&o)
@@ -112,7 +82,7 @@ func (f *facts) outcome(fault Fault, predict func(*Outcome)) Outcome {
 		o.fails(alreadyDown, "")
 	}
 	o.Safe, o.Lost = !o.DataLoss && !o.Outage, cmp.Or(o.Lost, "nothing")
-	return o
+	return api.FaultOutcome(o)
 }
 
 // loses records a data loss. The first advice given is kept.
@@ -157,7 +127,7 @@ func (f *facts) killed(o *Outcome) {
 // lacksVolumes adds the volumes that are missing. A replica that still has one mounted keeps it until the replica ends, and no
 // other starts after it.
 func (f *facts) lacksVolumes(o *Outcome) {
-	spared := o.Fault == AgentRestarts || o.Fault == AgentDown || o.Fault == QuorumLost
+	spared := o.Fault == api.FaultAgentRestarts || o.Fault == api.FaultAgentDown || o.Fault == api.FaultQuorumLost
 	if len(f.missing) == 0 || spared && f.ready > f.intact {
 		return
 	}

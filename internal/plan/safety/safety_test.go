@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -48,29 +49,29 @@ func TestOutcomes(t *testing.T) {
 		kind                     holdfast.Kind
 		mounts                   []holdfast.Mount
 		nodes, members, replicas int
-		fault                    safety.Fault
+		fault                    api.Fault
 		safe                     bool
 		text                     string // expected in Lost, Until and Do
 	}{
-		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, safety.ReplicaDies, true, "other replicas serve requests"},
-		{"one of a stateless", holdfast.Stateless, nil, 1, 1, 1, safety.ReplicaDies, true, "about 300ms"},
-		{"stateful with a volume", holdfast.Stateful, data, 1, 1, 1, safety.ReplicaDies, true, "nothing that is on disk"},
-		{"stateful in memory", holdfast.Stateful, nil, 1, 1, 1, safety.ReplicaDies, false, "its in-memory state"},
-		{"one machine", holdfast.Stateless, nil, 1, 1, 3, safety.NodeDown, false, "there is no other"},
-		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, safety.NodeDown, true, "replicas on other nodes serve requests"},
-		{"three, all on one", holdfast.Stateless, nil, 3, 3, 1, safety.NodeDown, true, "2s to detect"},
-		{"two members, spread", holdfast.Stateless, nil, 2, 2, 2, safety.NodeDown, true, "nothing is replaced until the node is back"},
-		{"two members, on one", holdfast.Stateless, nil, 2, 2, 1, safety.NodeDown, false, "add nodes"},
-		{"three, its volume on one", holdfast.Stateful, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
-		{"three, uploads on one", holdfast.Stateless, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
-		{"no replica", holdfast.Stateless, nil, 3, 3, 0, safety.ReplicaDies, false, "already down"},
-		{"most members", holdfast.Stateless, nil, 3, 3, 3, safety.QuorumLost, true, "none is replaced"},
-		{"most members, stateful", holdfast.Stateful, data, 3, 3, 1, safety.QuorumLost, true, "nothing; not at all"},
-		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, safety.QuorumLost, false, "its in-memory state; until quorum is back"},
-		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, safety.AgentDown, true, "not at all"},
-		{"the agent of one of three, stateful", holdfast.Stateful, nil, 3, 3, 1, safety.AgentDown, false, "fenced after 1.5s"},
-		{"power", holdfast.Stateful, data, 3, 3, 1, safety.PowerCut, true, "nothing that is on disk"},
-		{"power, in memory", holdfast.Stateful, nil, 3, 3, 1, safety.PowerCut, false, "its in-memory state"},
+		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, api.FaultReplicaDies, true, "other replicas serve requests"},
+		{"one of a stateless", holdfast.Stateless, nil, 1, 1, 1, api.FaultReplicaDies, true, "about 300ms"},
+		{"stateful with a volume", holdfast.Stateful, data, 1, 1, 1, api.FaultReplicaDies, true, "nothing that is on disk"},
+		{"stateful in memory", holdfast.Stateful, nil, 1, 1, 1, api.FaultReplicaDies, false, "its in-memory state"},
+		{"one machine", holdfast.Stateless, nil, 1, 1, 3, api.FaultNodeDown, false, "there is no other"},
+		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, api.FaultNodeDown, true, "replicas on other nodes serve requests"},
+		{"three, all on one", holdfast.Stateless, nil, 3, 3, 1, api.FaultNodeDown, true, "2s to detect"},
+		{"two members, spread", holdfast.Stateless, nil, 2, 2, 2, api.FaultNodeDown, true, "nothing is replaced until the node is back"},
+		{"two members, on one", holdfast.Stateless, nil, 2, 2, 1, api.FaultNodeDown, false, "add nodes"},
+		{"three, its volume on one", holdfast.Stateful, data, 3, 3, 1, api.FaultNodeLost, false, "everything in data"},
+		{"three, uploads on one", holdfast.Stateless, data, 3, 3, 1, api.FaultNodeLost, false, "everything in data"},
+		{"no replica", holdfast.Stateless, nil, 3, 3, 0, api.FaultReplicaDies, false, "already down"},
+		{"most members", holdfast.Stateless, nil, 3, 3, 3, api.FaultQuorumLost, true, "none is replaced"},
+		{"most members, stateful", holdfast.Stateful, data, 3, 3, 1, api.FaultQuorumLost, true, "nothing; not at all"},
+		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, api.FaultQuorumLost, false, "its in-memory state; until quorum is back"},
+		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, api.FaultAgentDown, true, "not at all"},
+		{"the agent of one of three, stateful", holdfast.Stateful, nil, 3, 3, 1, api.FaultAgentDown, false, "fenced after 1.5s"},
+		{"power", holdfast.Stateful, data, 3, 3, 1, api.FaultPowerCut, true, "nothing that is on disk"},
+		{"power, in memory", holdfast.Stateful, nil, 3, 3, 1, api.FaultPowerCut, false, "its in-memory state"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			snap := cluster(tt.kind, tt.mounts, tt.nodes, tt.members, tt.replicas)
@@ -94,16 +95,16 @@ func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.NodeStatus{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
 	for _, o := range safety.Of(snap, svc).Outcomes {
-		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Remedy, "bring back the nodes that are dead")) {
+		if o.Fault == api.FaultNodeDown && (o.Safe || !strings.Contains(o.Remedy, "bring back the nodes that are dead")) {
 			t.Errorf("safe %t, %s", o.Safe, o.Remedy)
 		}
 	}
 }
 
-func outcome(snap *store.Snapshot, fault safety.Fault) safety.Outcome {
+func outcome(snap *store.Snapshot, fault api.Fault) api.FaultOutcome {
 	svc, _ := snap.Services.Get("shop/web")
 	all := safety.Of(snap, svc).Outcomes
-	return all[slices.IndexFunc(all, func(o safety.Outcome) bool { return o.Fault == fault })]
+	return all[slices.IndexFunc(all, func(o api.FaultOutcome) bool { return o.Fault == fault })]
 }
 
 func TestOnlyCopiesThatExistCount(t *testing.T) {
@@ -118,7 +119,7 @@ func TestOnlyCopiesThatExistCount(t *testing.T) {
 		{&holdfast.NodeStatus{Node: "d", Role: holdfast.RoleWorker, Liveness: holdfast.Dead}, "everything in data"},
 	} {
 		state = append(state, step.add)
-		if o := outcome(cluster(holdfast.Stateful, data, 4, 3, 1, state...), safety.NodeLost); !o.DataLoss || !strings.Contains(o.Lost, step.lost) {
+		if o := outcome(cluster(holdfast.Stateful, data, 4, 3, 1, state...), api.FaultNodeLost); !o.DataLoss || !strings.Contains(o.Lost, step.lost) {
 			t.Errorf("after %+v: %+v, want %q", step.add, o, step.lost)
 		}
 	}
@@ -129,7 +130,7 @@ func TestUDPServerIsNotAssumedStateless(t *testing.T) {
 		snap := cluster(holdfast.Stateless, nil, 3, 3, 1, &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
 			Kind: holdfast.Stateless, KindReason: reason, Ports: []holdfast.Port{{Target: 8303, Protocol: "udp"}},
 		}})
-		if o := outcome(snap, safety.NodeDown); o.Safe != safe {
+		if o := outcome(snap, api.FaultNodeDown); o.Safe != safe {
 			t.Errorf("%s: %+v", reason, o)
 		}
 	}
@@ -138,16 +139,16 @@ func TestUDPServerIsNotAssumedStateless(t *testing.T) {
 func TestSessionsInMemory(t *testing.T) {
 	for _, tt := range []struct {
 		nodes int
-		fault safety.Fault
+		fault api.Fault
 		safe  bool
 		lost  string
 	}{
-		{1, safety.AgentRestarts, false, "all sessions, if it is an upgrade"},
-		{1, safety.NodeDown, false, "all sessions"},
-		{3, safety.AgentRestarts, true, "nothing"},
-		{3, safety.NodeDown, true, "nothing"},
-		{3, safety.QuorumLost, false, "the last session writes"},
-		{3, safety.PowerCut, false, "all sessions: they are in memory only"},
+		{1, api.FaultAgentRestarts, false, "all sessions, if it is an upgrade"},
+		{1, api.FaultNodeDown, false, "all sessions"},
+		{3, api.FaultAgentRestarts, true, "nothing"},
+		{3, api.FaultNodeDown, true, "nothing"},
+		{3, api.FaultQuorumLost, false, "the last session writes"},
+		{3, api.FaultPowerCut, false, "all sessions: they are in memory only"},
 	} {
 		snap := cluster(holdfast.Stateless, nil, tt.nodes, tt.nodes, tt.nodes,
 			&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
@@ -166,7 +167,7 @@ func TestOnlySessionCopiesThatExistCount(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 3, 3, 3, &holdfast.Keyspace{App: "shop", Service: "web"},
 		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions}}},
 		&holdfast.Incarnations{App: "shop", Service: "web", ByNode: map[string]uint64{"a": 1, "b": 2}, Voters: []uint64{1}})
-	if o := outcome(snap, safety.NodeLost); !o.DataLoss {
+	if o := outcome(snap, api.FaultNodeLost); !o.DataLoss {
 		t.Errorf("one node has the sessions: %+v", o)
 	}
 }
@@ -185,8 +186,8 @@ func TestAMissingVolumeIsNotSafe(t *testing.T) {
 	app := &holdfast.App{Name: "shop"}
 	running := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing)
 	waiting := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing, &holdfast.Status{ID: "shop-web-1", State: holdfast.Preparing})
-	for fault, ends := range map[safety.Fault]bool{
-		safety.ReplicaDies: true, safety.NodeDown: true, safety.NodeLost: true, safety.PowerCut: true, safety.AgentRestarts: false, safety.QuorumLost: false,
+	for fault, ends := range map[api.Fault]bool{
+		api.FaultReplicaDies: true, api.FaultNodeDown: true, api.FaultNodeLost: true, api.FaultPowerCut: true, api.FaultAgentRestarts: false, api.FaultQuorumLost: false,
 	} {
 		if o := outcome(running, fault); o.DataLoss != ends || o.Outage != ends || strings.Contains(o.Lost, "volume data, which is missing on node a") != ends {
 			t.Errorf("while its replica still runs: %+v", o)
@@ -200,7 +201,7 @@ func TestAMissingVolumeIsNotSafe(t *testing.T) {
 func TestStickySessionsAreLostWithTheQuorum(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 3, 3, 3,
 		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.StickySessions}}})
-	if o := outcome(snap, safety.QuorumLost); !o.DataLoss || o.Outage {
+	if o := outcome(snap, api.FaultQuorumLost); !o.DataLoss || o.Outage {
 		t.Errorf("%+v", o)
 	}
 }
@@ -224,15 +225,15 @@ func TestOutcomesOnKubernetes(t *testing.T) {
 	for _, tt := range []struct {
 		kind    holdfast.Kind
 		members int
-		fault   safety.Fault
+		fault   api.Fault
 		safe    bool
 		text    string
 	}{
-		{holdfast.Stateless, 3, safety.NodeDown, true, "until Kubernetes notices"},
-		{holdfast.Stateless, 1, safety.AgentRestarts, false, "the only gateway"},
-		{holdfast.Stateful, 3, safety.AgentDown, true, "load balancer"},
-		{holdfast.Stateful, 3, safety.NodeDown, false, "cannot fence"},
-		{holdfast.Stateful, 3, safety.NodeLost, false, "unless its StorageClass"},
+		{holdfast.Stateless, 3, api.FaultNodeDown, true, "until Kubernetes notices"},
+		{holdfast.Stateless, 1, api.FaultAgentRestarts, false, "the only gateway"},
+		{holdfast.Stateful, 3, api.FaultAgentDown, true, "load balancer"},
+		{holdfast.Stateful, 3, api.FaultNodeDown, false, "cannot fence"},
+		{holdfast.Stateful, 3, api.FaultNodeLost, false, "unless its StorageClass"},
 	} {
 		records := []any{&holdfast.Replica{ID: "shop-web-1", App: "shop", Service: "web", Release: 1, Slot: 1, Node: holdfast.VirtualNodes[0], Desired: holdfast.Run}}
 		for _, id := range []string{"a", "b", "c"}[:tt.members] {
@@ -280,7 +281,7 @@ func TestSafeOnlyIfAnotherNodeHasTheImage(t *testing.T) {
 	} {
 		state := append([]any{release(func(*holdfast.Spec) {}), has("a", id, hook)}, tt.state...)
 		snap := cluster(holdfast.Stateless, nil, 4, 3, 1, state...)
-		for _, fault := range []safety.Fault{safety.AgentDown, safety.NodeDown, safety.NodeLost} {
+		for _, fault := range []api.Fault{api.FaultAgentDown, api.FaultNodeDown, api.FaultNodeLost} {
 			if o := outcome(snap, fault); o.Safe != (tt.why == "") || !strings.Contains(o.Until+"; "+o.Remedy, tt.why) {
 				t.Errorf("%s: %+v, want %q", name, o, tt.why)
 			}
@@ -307,14 +308,14 @@ func TestReplicatedVolume(t *testing.T) {
 		}, more...)...)
 	}
 	healthy := func(*volume) {}
-	if o := outcome(state(healthy), safety.NodeLost); !o.Safe || len(safety.SinglePoints(state(healthy), "shop")) > 0 {
+	if o := outcome(state(healthy), api.FaultNodeLost); !o.Safe || len(safety.SinglePoints(state(healthy), "shop")) > 0 {
 		t.Errorf("three current copies: %+v", o)
 	}
 	stateless := state(healthy)
 	for _, rel := range stateless.Releases.All("") {
 		rel.Spec.Kind = holdfast.Stateless
 	}
-	if o := outcome(stateless, safety.NodeLost); o.Lost != "nothing that was fsynced" {
+	if o := outcome(stateless, api.FaultNodeLost); o.Lost != "nothing that was fsynced" {
 		t.Errorf("a stateless service loses %q", o.Lost)
 	}
 	twoCopies := state(func(v *volume) { v.Voters, v.LastStandby = []string{"b"}, true })
@@ -329,7 +330,7 @@ func TestReplicatedVolume(t *testing.T) {
 		"fits on no other node":   state(healthy, &holdfast.NodeStatus{Node: "b", Drained: true}, &holdfast.NodeStatus{Node: "c", Drained: true}),
 		"x-holdfast: {replicas: ": cluster(holdfast.Stateful, data, 3, 3, 1),
 	} {
-		if o := outcome(snap, safety.NodeLost); o.Safe || !strings.Contains(o.Lost+o.Until+o.Remedy, why) {
+		if o := outcome(snap, api.FaultNodeLost); o.Safe || !strings.Contains(o.Lost+o.Until+o.Remedy, why) {
 			t.Errorf("%+v, want %q", o, why)
 		}
 	}
