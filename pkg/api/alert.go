@@ -62,12 +62,10 @@ func (c *Client) AddWebhook(ctx context.Context, r WebhookRequest) (WebhookView,
 
 // RemoveWebhook removes a webhook and discards its queue.
 func (c *Client) RemoveWebhook(ctx context.Context, name string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("webhooks", name)})
-	return err
+	return c.send(ctx, call{method: http.MethodDelete, path: apiPath("webhooks", name)})
 }
 
 // TestWebhook makes the agent send a test message. It returns ErrConflict if the receiver does not accept it.
 func (c *Client) TestWebhook(ctx context.Context, name string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("webhooks", name, "test")})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("webhooks", name, "test")})
 }

@@ -74,6 +74,17 @@ type ServiceView struct {
 	Replicas      []ReplicaView         `json:"replicas" doc:"Sorted by slot, then by creation time"`
 }
 
+// CountActive returns the number of replicas that have not exited.
+func (s *ServiceView) CountActive() int {
+	n := 0
+	for _, r := range s.Replicas {
+		if !r.Status.State.Ended() {
+			n++
+		}
+	}
+	return n
+}
+
 // ReplicaView is a replica with its observed status.
 type ReplicaView struct {
 	holdfast.Replica

@@ -45,7 +45,7 @@ func Dial(socket string) *Client {
 func NewClient(where string, dial func(context.Context) (net.Conn, error)) *Client {
 	c := &Client{socket: where, dial: dial}
 	c.http = &http.Client{Transport: &http.Transport{
-		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return c.connect(ctx) },
+		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		ExpectContinueTimeout: continueTimeout,
 	}}
 	return c
@@ -59,8 +59,6 @@ const continueTimeout = 2 * time.Second
 
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
-
-func (c *Client) connect(ctx context.Context) (net.Conn, error) { return c.dial(ctx) }
 
 func connect(ctx context.Context, socket string) (net.Conn, error) {
 	var d net.Dialer
@@ -125,12 +123,17 @@ func (c *Client) do(ctx context.Context, k call) (*http.Response, error) {
 	if resp.StatusCode < 400 {
 		return resp, nil
 	}
+	return nil, readError(resp)
+}
+
+// readError returns the error in a response with status 400 or above, and closes its body.
+func readError(resp *http.Response) error {
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
-		return nil, transportError(err)
+		return transportError(err)
 	}
-	return nil, responseError(resp, text)
+	return responseError(resp, text)
 }
 
 // transportError strips net/url's prefix from err, and makes it ErrUnavailable if it has no kind.
@@ -163,6 +166,21 @@ func get[T any](ctx context.Context, c *Client, k call) (T, error) {
 		return out, transportError(err)
 	}
 	return out, nil
+}
+
+// send sends k, whose response carries no data.
+func (c *Client) send(ctx context.Context, k call) error {
+	_, err := get[struct{}](ctx, c, k)
+	return err
+}
+
+// download sends k and returns the response's body. The caller closes it.
+func (c *Client) download(ctx context.Context, k call) (io.ReadCloser, error) {
+	resp, err := c.do(ctx, k)
+	if err != nil {
+		return nil, err
+	}
+	return resp.Body, nil
 }
 
 // stream sends k and yields each line of the response. It closes the connection when iteration stops.
@@ -228,6 +246,3 @@ func (c *Client) noteStale(h http.Header) {
 		c.onStale(Stale{AgeSeconds: age})
 	}
 }
-
-// none is the body of a response that carries no data.
-type none struct{}

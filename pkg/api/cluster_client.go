@@ -57,8 +57,7 @@ func (c *Client) RemoveNode(ctx context.Context, node string, force bool) (NodeV
 // returning. The node restarts after dead, which is 5 s to 5 min in whole seconds. It returns ErrConflict for the node
 // that serves the request, and for a node that quorum depends on.
 func (c *Client) KillNode(ctx context.Context, node string, dead time.Duration) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("nodes", node, "kill"), query: values("seconds", strconv.Itoa(int(dead.Seconds())))})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("nodes", node, "kill"), query: values("seconds", strconv.Itoa(int(dead.Seconds())))})
 }
 
 // Build describes the binary that a node runs. It returns ErrUnavailable if the node is unreachable.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"net/http"
 	"strconv"
@@ -51,25 +50,15 @@ func (c *Client) Push(ctx context.Context, ref string, auth RegistryAuth, progre
 // Import uploads an image archive and names it ref. An empty ref keeps the name in the archive. For hold, see
 // PullOptions.Hold.
 func (c *Client) Import(ctx context.Context, ref string, hold bool, r io.Reader) (Image, error) {
-	var img Image
-	resp, err := c.do(ctx, call{
+	return get[Image](ctx, c, call{
 		method: http.MethodPost, path: apiPath("images", "import"),
 		query: values("ref", ref, "hold", flag(hold)), raw: r, rawType: ContentTypeTar,
 	})
-	if err != nil {
-		return img, err
-	}
-	defer resp.Body.Close()
-	if err := json.NewDecoder(resp.Body).Decode(&img); err != nil {
-		return img, transportError(err)
-	}
-	return img, nil
 }
 
 // Tag adds a name to the image ref.
 func (c *Client) Tag(ctx context.Context, ref, name string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("images", "tag"), json: map[string]string{"ref": ref, "name": name}})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("images", "tag"), json: map[string]string{"ref": ref, "name": name}})
 }
 
 // Images lists the node's images.
@@ -85,8 +74,7 @@ func (c *Client) Image(ctx context.Context, ref string) (Image, error) {
 // RemoveImage removes an image name and any content that is then unused. It returns ErrConflict if a retained release
 // uses the image.
 func (c *Client) RemoveImage(ctx context.Context, ref string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("images"), query: values("ref", ref)})
-	return err
+	return c.send(ctx, call{method: http.MethodDelete, path: apiPath("images"), query: values("ref", ref)})
 }
 
 // PruneImages removes images that no retained release uses. Unless all is set, it keeps images that a user named.

@@ -38,18 +38,15 @@ func (c *Client) Ingress(ctx context.Context) (IngressView, error) {
 
 // UpdateIngress changes the ingress settings. The nodes apply them shortly after it returns.
 func (c *Client) UpdateIngress(ctx context.Context, u IngressUpdate) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("ingress"), json: u})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("ingress"), json: u})
 }
 
 // PutFloatingIP adds a floating IP, or replaces its settings. It returns ErrConflict if another machine uses the address.
 func (c *Client) PutFloatingIP(ctx context.Context, ip holdfast.FloatingIP) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("ingress", "ips"), json: ip})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("ingress", "ips"), json: ip})
 }
 
 // RemoveFloatingIP removes a floating IP.
 func (c *Client) RemoveFloatingIP(ctx context.Context, addr netip.Addr) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("ingress", "ips", addr.String())})
-	return err
+	return c.send(ctx, call{method: http.MethodDelete, path: apiPath("ingress", "ips", addr.String())})
 }

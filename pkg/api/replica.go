@@ -30,17 +30,12 @@ func (c *Client) DiskUsage(ctx context.Context, id string) (DiskUsage, error) {
 
 // Signal sends sig to a replica's main process.
 func (c *Client) Signal(ctx context.Context, id string, sig syscall.Signal) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("replicas", id, "signal"), json: map[string]int{"signal": int(sig)}})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("replicas", id, "signal"), json: map[string]int{"signal": int(sig)}})
 }
 
 // CopyFrom returns a file or directory of a replica as a tar stream. The caller closes it.
 func (c *Client) CopyFrom(ctx context.Context, id, path string) (io.ReadCloser, error) {
-	resp, err := c.do(ctx, call{method: http.MethodGet, path: apiPath("replicas", id, "files"), query: values("path", path)})
-	if err != nil {
-		return nil, err
-	}
-	return resp.Body, nil
+	return c.download(ctx, call{method: http.MethodGet, path: apiPath("replicas", id, "files"), query: values("path", path)})
 }
 
 // CopyTo unpacks the tar r into directory dir of a replica.
@@ -66,8 +61,7 @@ func (c *Client) Exec(ctx context.Context, id string, spec ExecSpec) (Exec, erro
 
 // ExecDetached starts a process in a replica's container and discards its output. It does not wait for the process.
 func (c *Client) ExecDetached(ctx context.Context, id string, spec ExecSpec) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("replicas", id, "exec", "detached"), json: spec})
-	return err
+	return c.send(ctx, call{method: http.MethodPost, path: apiPath("replicas", id, "exec", "detached"), json: spec})
 }
 
 // Attach connects to a replica's standard streams; tty says whether the replica has a terminal. The context applies
@@ -98,7 +92,7 @@ func (c *Client) upgrade(ctx context.Context, k call, protocol string) (net.Conn
 	}
 	req.Header.Set("Connection", "Upgrade")
 	req.Header.Set("Upgrade", protocol)
-	conn, err := c.connect(ctx)
+	conn, err := c.dial(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -126,13 +120,9 @@ func switchProtocol(conn net.Conn, req *http.Request) (*bufio.Reader, error) {
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		return r, nil
 	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
-	if err != nil {
-		return nil, transportError(err)
-	}
 	if resp.StatusCode < 400 {
+		resp.Body.Close()
 		return nil, fmt.Errorf("the agent returned %s instead of switching to %s", resp.Status, req.Header.Get("Upgrade"))
 	}
-	return nil, responseError(resp, text)
+	return nil, readError(resp)
 }

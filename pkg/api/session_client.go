@@ -54,11 +54,7 @@ func (c *Client) DrainSessions(ctx context.Context, app, service, replica string
 // ExportSessions returns a dump of a service's sessions. The caller closes it. A dump that lacks its final line is
 // incomplete.
 func (c *Client) ExportSessions(ctx context.Context, app, service string) (io.ReadCloser, error) {
-	resp, err := c.do(ctx, call{method: http.MethodGet, path: sessionsAt(app, service, "export")})
-	if err != nil {
-		return nil, err
-	}
-	return resp.Body, nil
+	return c.download(ctx, call{method: http.MethodGet, path: sessionsAt(app, service, "export")})
 }
 
 // ImportSessions loads a dump into a service's sessions. With replace it overwrites existing sessions.

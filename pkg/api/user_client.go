@@ -28,8 +28,7 @@ func (c *Client) SetUser(ctx context.Context, name string, change UserChange) (U
 
 // RemoveUser removes a user and revokes the user's certificate.
 func (c *Client) RemoveUser(ctx context.Context, name string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("users", name)})
-	return err
+	return c.send(ctx, call{method: http.MethodDelete, path: apiPath("users", name)})
 }
 
 // Caller returns the identity and permissions of the client.

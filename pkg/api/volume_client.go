@@ -27,8 +27,7 @@ func (c *Client) CreateVolume(ctx context.Context, v holdfast.Volume) (VolumeInf
 
 // RemoveVolume deletes a volume and its data. It returns ErrConflict if a replica uses the volume.
 func (c *Client) RemoveVolume(ctx context.Context, name string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("volumes", name)})
-	return err
+	return c.send(ctx, call{method: http.MethodDelete, path: apiPath("volumes", name)})
 }
 
 // MoveVolume starts moving a volume and its services to node to, or to the best node if to is "". With dryRun it only reports the
@@ -69,8 +68,7 @@ func (c *Client) Snapshot(ctx context.Context, volume, why string) (VolumeSnapsh
 
 // RemoveSnapshot deletes a snapshot.
 func (c *Client) RemoveSnapshot(ctx context.Context, volume, id string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("volumes", volume, "snapshots", id)})
-	return err
+	return c.send(ctx, call{method: http.MethodDelete, path: apiPath("volumes", volume, "snapshots", id)})
 }
 
 // Restore resets a volume to a snapshot. An empty id means the newest. It returns ErrConflict if a replica uses the
@@ -82,11 +80,7 @@ func (c *Client) Restore(ctx context.Context, volume, id string) (VolumeSnapshot
 // ExportVolume returns a snapshot as a tar stream. An empty id exports the volume's current contents. The caller closes
 // the stream.
 func (c *Client) ExportVolume(ctx context.Context, volume, id string) (io.ReadCloser, error) {
-	resp, err := c.do(ctx, call{method: http.MethodGet, path: apiPath("volumes", volume, "export"), query: values("snapshot", id)})
-	if err != nil {
-		return nil, err
-	}
-	return resp.Body, nil
+	return c.download(ctx, call{method: http.MethodGet, path: apiPath("volumes", volume, "export"), query: values("snapshot", id)})
 }
 
 // ImportVolume creates a volume from a tar stream. It returns ErrConflict if the volume exists.
