@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/validate"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -212,12 +213,8 @@ func (s *Server) nextPaced(ctx context.Context, after int64, began time.Time) (*
 	if _, err := s.cfg.State.Wait(ctx, after); err != nil {
 		return nil, err
 	}
-	pace := time.NewTimer(delay)
-	defer pace.Stop()
-	select {
-	case <-ctx.Done():
+	if pause.For(ctx, delay) != nil {
 		return nil, ctx.Err()
-	case <-pace.C:
-		return s.cfg.State.Snapshot(), nil
 	}
+	return s.cfg.State.Snapshot(), nil
 }

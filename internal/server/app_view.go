@@ -187,10 +187,7 @@ func viewReleases(s *store.Snapshot, app, service string) ([]holdfast.Release, e
 	if _, err := viewOneService(s, app, service); err != nil {
 		return nil, err
 	}
-	out := []holdfast.Release{}
-	for _, r := range s.Releases.All(app + "/" + service + "/") {
-		out = append(out, *r)
-	}
+	out := recordsOf(s.Releases, app+"/"+service+"/")
 	slices.Reverse(out)
 	return out, nil
 }
@@ -217,4 +214,13 @@ func keysOf[T any](t store.Table[T]) []string {
 		keys = append(keys, k)
 	}
 	return keys
+}
+
+// recordsOf returns copies of the records whose key starts with prefix. The result is never nil, so that it encodes as [].
+func recordsOf[T any](t store.Table[T], prefix string) []T {
+	out := []T{}
+	for _, record := range t.All(prefix) {
+		out = append(out, *record)
+	}
+	return out
 }

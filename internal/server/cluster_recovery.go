@@ -94,7 +94,7 @@ func (s *Server) backupCluster(_ context.Context, in *backupInput) (*huma.Stream
 	return &huma.StreamResponse{Body: func(hctx huma.Context) {
 		_, w := humago.Unwrap(hctx)
 		w.Header().Set("Trailer", api.ErrorTrailer)
-		out := &tarWriter{w: w, contentType: backupType}
+		out := &bodyWriter{w: w, contentType: backupType}
 		err := s.cfg.Recovery.Backup(hctx.Context(), in.Body.Recipients, out)
 		auditFrom(hctx.Context()).setError(err)
 		if err != nil && out.started {

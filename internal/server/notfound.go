@@ -19,10 +19,7 @@ func hint(name string, names []string) string {
 		return ": did you mean " + near + "?"
 	}
 	const most = 8
-	switch {
-	case len(names) == 0:
-		return ""
-	case len(names) > most:
+	if len(names) == 0 || len(names) > most {
 		return ""
 	}
 	names = slices.Sorted(slices.Values(names))

@@ -6,7 +6,6 @@ import (
 	"syscall"
 
 	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/pkg/api"
@@ -91,13 +90,9 @@ func (s *Server) copyFrom(_ context.Context, in *copyInput) (*huma.StreamRespons
 	if _, err := s.replica(in.Replica); err != nil {
 		return nil, err
 	}
-	return &huma.StreamResponse{Body: func(hctx huma.Context) {
-		_, w := humago.Unwrap(hctx)
-		out := &tarWriter{w: w}
-		err := s.cfg.Engine.CopyFrom(hctx.Context(), in.Replica, in.Path, out)
-		auditFrom(hctx.Context()).setError(err)
-		out.finish(err)
-	}}, nil
+	return downloadOf(func(ctx context.Context, tar io.Writer) error {
+		return s.cfg.Engine.CopyFrom(ctx, in.Replica, in.Path, tar)
+	}), nil
 }
 
 func (s *Server) copyTo(_ context.Context, in *copyInput) (*huma.StreamResponse, error) {

@@ -1,9 +1,11 @@
 package server
 
 import (
-	"container/heap"
+	"cmp"
 	"iter"
 	"time"
+
+	"github.com/tidwall/btree"
 
 	"github.com/holdfast/holdfast/pkg/api"
 )
@@ -11,31 +13,22 @@ import (
 // mergeLogs merges sorted logs by time. Lines with equal times are ordered by source.
 func mergeLogs(sources []iter.Seq2[api.LogLine, error]) iter.Seq2[api.LogLine, error] {
 	return func(yield func(api.LogLine, error) bool) {
-		h := logHeap{}
+		heads := btree.NewBTreeG((*logHead).before)
 		for i, source := range sources {
 			next, stop := iter.Pull2(source)
 			defer stop()
-			if line, err, ok := next(); ok {
-				h = append(h, &logHead{line: line, err: err, order: i, next: next})
+			if head := (&logHead{order: i, next: next}); head.advance() {
+				heads.Set(head)
 			}
 		}
-		heap.Init(&h)
-		for len(h) > 0 {
-			head := h[0]
-			if !yield(head.line, head.err) || head.err != nil {
+		for {
+			head, ok := heads.PopMin()
+			if !ok || !yield(head.line, head.err) || head.err != nil {
 				return
 			}
-			line, err, ok := head.next()
-			if !ok {
-				heap.Pop(&h)
-				continue
+			if head.advance() {
+				heads.Set(head)
 			}
-			// A line with an earlier time than its predecessor follows it immediately.
-			if line.Time.Before(head.line.Time) {
-				head.floor = maxTime(head.floor, head.line.Time)
-			}
-			head.line, head.err = line, err
-			heap.Fix(&h, 0)
 		}
 	}
 }
@@ -45,35 +38,19 @@ type logHead struct {
 	line  api.LogLine
 	err   error
 	order int
-	floor time.Time // latest time seen in this log, if its clock went backwards
+	at    time.Time // latest time in this log so far; a line with an earlier time follows its predecessor immediately
 	next  func() (api.LogLine, error, bool)
 }
 
-func (h *logHead) at() time.Time { return maxTime(h.line.Time, h.floor) }
-
-func maxTime(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
+// advance reads the next line, and reports whether there is one.
+func (h *logHead) advance() (ok bool) {
+	h.line, h.err, ok = h.next()
+	if h.line.Time.After(h.at) {
+		h.at = h.line.Time
 	}
-	return b
+	return ok
 }
 
-type logHeap []*logHead
-
-func (h logHeap) Len() int      { return len(h) }
-func (h logHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-func (h *logHeap) Push(x any)   { *h = append(*h, x.(*logHead)) }
-
-func (h logHeap) Less(i, j int) bool {
-	if c := h[i].at().Compare(h[j].at()); c != 0 {
-		return c < 0
-	}
-	return h[i].order < h[j].order
-}
-
-func (h *logHeap) Pop() any {
-	old := *h
-	last := old[len(old)-1]
-	*h = old[:len(old)-1]
-	return last
+func (h *logHead) before(o *logHead) bool {
+	return cmp.Or(h.at.Compare(o.at), cmp.Compare(h.order, o.order)) < 0
 }

@@ -36,19 +36,15 @@ type routeStatsInput struct {
 
 // routeStats streams samples of the gateways' route counters. It skips unreachable nodes.
 func (s *Server) routeStats(ctx context.Context, in *routeStatsInput, emit func(api.RouteStats) error) error {
-	c := callerIn(ctx)
+	selected := servicesInput{App: in.App, Service: in.Service}
 	return everyRound(ctx, in.Interval, in.Rounds, func() error {
-		out := api.RouteStats{Time: s.cfg.Now(), Routes: []api.RouteUsage{}}
+		now := s.cfg.Now()
 		all, err := s.cfg.RouteLoads(ctx)
 		if err != nil {
 			return err
 		}
-		for _, r := range all {
-			if c.sees(r.App) && (in.App == "" || in.App == r.App) && (in.Service == "" || in.Service == r.Service) {
-				out.Routes = append(out.Routes, r)
-			}
-		}
-		return emit(out)
+		routes := filterVisible(ctx, all, func(c caller, r api.RouteUsage) bool { return selected.wants(c, r.App, r.Service) })
+		return emit(api.RouteStats{Time: now, Routes: routes})
 	})
 }
 
@@ -100,28 +96,16 @@ type servicesInput struct {
 }
 
 // wants reports whether a service was requested and the caller may see it.
-func (in *servicesInput) wants(ctx context.Context, app, service string) bool {
-	return callerIn(ctx).sees(app) && (in.App == "" || in.App == app) && (in.Service == "" || in.Service == service)
+func (in *servicesInput) wants(c caller, app, service string) bool {
+	return c.sees(app) && (in.App == "" || in.App == app) && (in.Service == "" || in.Service == service)
 }
 
 func (s *Server) advice(ctx context.Context, in *servicesInput) ([]api.ServiceAdvice, error) {
-	out := []api.ServiceAdvice{}
 	all, err := s.cfg.Advice(ctx)
-	for _, a := range all {
-		if in.wants(ctx, a.App, a.Service) {
-			out = append(out, a)
-		}
-	}
-	return out, err
+	return filterVisible(ctx, all, func(c caller, a api.ServiceAdvice) bool { return in.wants(c, a.App, a.Service) }), err
 }
 
 func (s *Server) scaling(ctx context.Context, in *servicesInput) ([]api.ServiceScaling, error) {
-	out := []api.ServiceScaling{}
 	all, err := s.cfg.Scaling(ctx)
-	for _, a := range all {
-		if in.wants(ctx, a.App, a.Service) {
-			out = append(out, a)
-		}
-	}
-	return out, err
+	return filterVisible(ctx, all, func(c caller, a api.ServiceScaling) bool { return in.wants(c, a.App, a.Service) }), err
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/danielgtaylor/huma/v2"
+
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/store"
@@ -25,45 +27,18 @@ func (s *Server) routeServices() {
 	handle(s, operation("POST "+at+"/{service}/database/switchover", "switchover-database", tag, "Move a database's primary to a standby"), s.onMember(plan.Switchover, false))
 	handle(s, operation("POST "+at+"/{service}/database/promote", "promote-database", tag, "Promote a member that may lack commits"), s.onMember(plan.ForcePromotion, true))
 	handle(s, operation("POST "+at+"/{service}/database/rebuild", "rebuild-database", tag, "Replace a standby's data with a copy of the primary's"), s.onMember(plan.RebuildStandby, true))
-	type verbRoute struct {
-		name, summary string
-		decide        serviceAction
+	verb := func(name, summary string) huma.Operation {
+		return operation("POST "+at+"/{service}/"+name, name+"-service", tag, summary)
 	}
-	for _, v := range []verbRoute{
-		{"pause", "Pause the rollout", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
-			return plan.Pause(s, app, service)
-		}},
-		{"resume", "Resume a paused rollout", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
-			return plan.Resume(s, app, service, now)
-		}},
-		{"promote", "Send all traffic to the canary release", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
-			return plan.Promote(s, app, service, now)
-		}},
-		{"disconnect", "Stop waiting for the clients of outgoing replicas", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
-			return plan.Disconnect(s, app, service, now)
-		}},
-		{"start", "Start a stopped service", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
-			return plan.StartService(s, app, service)
-		}},
-		{"run", "Start a job once", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
-			return plan.RunJob(s, app, service)
-		}},
-	} {
-		handle(s, operation("POST "+at+"/{service}/"+v.name, v.name+"-service", tag, v.summary), s.onService(v.decide))
-	}
-	for _, v := range []verbRoute{
-		{"restart", "Replace all replicas, as an update does, with the same release", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
-			return plan.Restart(s, app, service, now)
-		}},
-		{"stop", "Stop all replicas until the service is started or deployed again", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
-			return plan.StopService(s, app, service)
-		}},
-		{"remove", "Remove the service; its volumes stay", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
-			return plan.Remove(s, app, service)
-		}},
-	} {
-		handle(s, operation("POST "+at+"/{service}/"+v.name, v.name+"-service", tag, v.summary), s.onServiceStop(v.decide))
-	}
+	handle(s, verb("pause", "Pause the rollout"), s.onService(withoutTime(plan.Pause)))
+	handle(s, verb("resume", "Resume a paused rollout"), s.onService(plan.Resume))
+	handle(s, verb("promote", "Send all traffic to the canary release"), s.onService(plan.Promote))
+	handle(s, verb("disconnect", "Stop waiting for the clients of outgoing replicas"), s.onService(plan.Disconnect))
+	handle(s, verb("start", "Start a stopped service"), s.onService(withoutTime(plan.StartService)))
+	handle(s, verb("run", "Start a job once"), s.onService(withoutTime(plan.RunJob)))
+	handle(s, verb("restart", "Replace all replicas, as an update does, with the same release"), s.onServiceStop(plan.Restart))
+	handle(s, verb("stop", "Stop all replicas until the service is started or deployed again"), s.onServiceStop(withoutTime(plan.StopService)))
+	handle(s, verb("remove", "Remove the service; its volumes stay"), s.onServiceStop(withoutTime(plan.Remove)))
 }
 
 // ServicePath holds the path parameters that name a service.
@@ -162,7 +137,14 @@ func (s *Server) rollback(ctx context.Context, in *rollbackInput) (api.Changes, 
 	})
 }
 
-type serviceAction func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error)
+type serviceAction func(s *store.Snapshot, app, service string, now time.Time) ([]plan.Action, error)
+
+// withoutTime adapts an action that does not depend on the time.
+func withoutTime(decide func(s *store.Snapshot, app, service string) ([]plan.Action, error)) serviceAction {
+	return func(s *store.Snapshot, app, service string, _ time.Time) ([]plan.Action, error) {
+		return decide(s, app, service)
+	}
+}
 
 type serviceActionInput struct {
 	ServicePath
@@ -210,7 +192,7 @@ func (s *Server) onServiceStop(decide serviceAction) func(context.Context, *stop
 
 func (v serviceAction) on(at ServicePath) planFunc {
 	return func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
-		return v(snap, now, at.App, at.Service)
+		return v(snap, at.App, at.Service, now)
 	}
 }
 

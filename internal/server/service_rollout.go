@@ -118,7 +118,7 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 		return api.VerdictPending, ""
 	case s.Mode == holdfast.Job:
 		return api.VerdictReached, ""
-	case s.Stopped && liveReplicas(s) == 0:
+	case s.Stopped && s.CountActive() == 0:
 		return api.VerdictReached, "" // its rollout continues when it is started
 	case s.Paused:
 		return api.VerdictReached, "paused: holdfast resume " + s.Name + " continues the rollout"
@@ -136,7 +136,7 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 		return judgeRollout(s, target)
 	case s.Ready+s.Finished < s.Desired && !troubled(s):
 		return api.VerdictPending, s.Backoff.Reason
-	case s.Ready > s.Desired, liveReplicas(s) > s.Desired && slices.ContainsFunc(s.Replicas, func(r api.ReplicaView) bool { return surplus(s, r) }):
+	case s.Ready > s.Desired, s.CountActive() > s.Desired && slices.ContainsFunc(s.Replicas, func(r api.ReplicaView) bool { return surplus(s, r) }):
 		return api.VerdictPending, "" // scaled down, and some surplus replicas are still stopping
 	case s.Ready+s.Finished < s.Desired:
 		return api.VerdictReached, s.Backoff.Reason
@@ -218,15 +218,4 @@ func failureText(s *api.ServiceView, why string) string {
 		text += ": " + why
 	}
 	return text
-}
-
-// liveReplicas counts the replicas of s that have not exited.
-func liveReplicas(s *api.ServiceView) int {
-	n := 0
-	for _, r := range s.Replicas {
-		if !r.Status.State.Ended() {
-			n++
-		}
-	}
-	return n
 }

@@ -28,7 +28,7 @@ type streamFailure struct {
 func streamOf[T any](produce func(ctx context.Context, emit func(T) error) error) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(hctx huma.Context) {
 		_, w := humago.Unwrap(hctx)
-		out := &lineWriter{w: w, flush: http.NewResponseController(w).Flush}
+		out := &lineWriter{body: bodyWriter{w: w, contentType: ndjson}}
 		err := produce(hctx.Context(), func(v T) error { return out.write(v) })
 		auditFrom(hctx.Context()).setError(err)
 		out.finish(err)
@@ -37,18 +37,8 @@ func streamOf[T any](produce func(ctx context.Context, emit func(T) error) error
 
 // lineWriter writes a stream; producers may emit from several goroutines.
 type lineWriter struct {
-	mu      sync.Mutex
-	w       http.ResponseWriter
-	flush   func() error
-	started bool
-}
-
-func (l *lineWriter) start() {
-	if !l.started {
-		l.started = true
-		l.w.Header().Set("Content-Type", ndjson)
-		l.w.WriteHeader(http.StatusOK)
-	}
+	mu   sync.Mutex
+	body bodyWriter
 }
 
 func (l *lineWriter) write(v any) error {
@@ -58,22 +48,21 @@ func (l *lineWriter) write(v any) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.start()
-	if _, err := l.w.Write(append(line, '\n')); err != nil {
+	if _, err := l.body.Write(append(line, '\n')); err != nil {
 		return err
 	}
-	return l.flush()
+	return http.NewResponseController(l.body.w).Flush()
 }
 
 // finish ends the stream. It reports no error if the client disconnected.
 func (l *lineWriter) finish(err error) {
 	switch {
 	case err == nil || errors.Is(err, context.Canceled):
-		l.start()
-	case l.started:
+		l.body.finish(nil)
+	case l.body.started:
 		_ = l.write(streamFailure{Error: problem(err)})
 	default:
-		writeProblem(l.w, err)
+		l.body.finish(err)
 	}
 }
 

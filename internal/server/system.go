@@ -48,11 +48,7 @@ func (s *Server) routeSystem() {
 }
 
 func (s *Server) nodes(context.Context, *struct{}) ([]holdfast.Node, error) {
-	out := []holdfast.Node{}
-	for _, n := range s.cfg.State.Snapshot().Nodes.All("") {
-		out = append(out, *n)
-	}
-	return out, nil
+	return recordsOf(s.cfg.State.Snapshot().Nodes, ""), nil
 }
 
 func (s *Server) metrics(context.Context, *struct{}) (*huma.StreamResponse, error) {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
@@ -109,13 +108,9 @@ func (s *Server) routeSnapshots(tag string) {
 }
 
 func (s *Server) exportVolume(_ context.Context, in *exportInput) (*huma.StreamResponse, error) {
-	return &huma.StreamResponse{Body: func(hctx huma.Context) {
-		_, w := humago.Unwrap(hctx)
-		out := &tarWriter{w: w}
-		err := s.cfg.Volumes.Export(hctx.Context(), in.Volume, in.Snapshot, out)
-		auditFrom(hctx.Context()).setError(err)
-		out.finish(err)
-	}}, nil
+	return downloadOf(func(ctx context.Context, tar io.Writer) error {
+		return s.cfg.Volumes.Export(ctx, in.Volume, in.Snapshot, tar)
+	}), nil
 }
 
 func (s *Server) importVolume(_ context.Context, in *VolumePath) (*huma.StreamResponse, error) {

@@ -19,11 +19,7 @@ type moveInput struct {
 func (s *Server) routeMoves(tag string) {
 	handle(s, operation("GET /v1/moves", "list-moves", tag, "List the current and recent moves of volumes"),
 		func(context.Context, *struct{}) ([]holdfast.Move, error) {
-			all := []holdfast.Move{}
-			for _, m := range s.cfg.State.Snapshot().Moves.All("") {
-				all = append(all, *m)
-			}
-			return all, nil
+			return recordsOf(s.cfg.State.Snapshot().Moves, ""), nil
 		})
 	handle(s, operation("POST /v1/volumes/{volume}/move", "move-volume", tag, "Start moving a volume and its services to another node"),
 		func(ctx context.Context, in *moveInput) (api.Changes, error) {
