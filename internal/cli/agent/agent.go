@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"net/netip"
 	"os"
 	"strings"
@@ -161,7 +160,7 @@ func parseLabels(pairs []string) (map[string]string, error) {
 		}
 		out[name] = value
 	}
-	return maps.Clone(out), nil
+	return out, nil
 }
 
 func parseResolver(text string) (netip.AddrPort, error) {

@@ -111,10 +111,8 @@ func writeUnit(cli *command.CLI, u agentUnit) error {
 func givenFlags(fl *pflag.FlagSet, not ...string) []string {
 	var out []string
 	fl.Visit(func(f *pflag.Flag) {
-		for _, n := range not {
-			if f.Name == n {
-				return
-			}
+		if slices.Contains(not, f.Name) {
+			return
 		}
 		if list, ok := f.Value.(pflag.SliceValue); ok {
 			for _, v := range list.GetSlice() {

@@ -80,15 +80,12 @@ func awaitAgent(ctx context.Context, socket string, ended <-chan error, log stri
 		if err == nil {
 			return nil
 		}
-		retry := time.NewTimer(wait)
 		select {
 		case end := <-ended:
-			retry.Stop()
 			return holdfast.Errorf(holdfast.ErrUnavailable, "the agent exited during startup (%v); last lines of %s:\n%s", end, log, lastLines(log, 5))
 		case <-ctx.Done():
-			retry.Stop()
 			return holdfast.Errorf(holdfast.ErrUnavailable, "the agent did not respond within %s: %w; see %s", StartTimeout, err, log)
-		case <-retry.C:
+		case <-time.After(wait):
 		}
 	}
 }

@@ -35,11 +35,7 @@ func DownCommand(cli *command.CLI) *cobra.Command {
 		Example: "  holdfast down              stop this directory's app, draining in-flight requests\n" +
 			"  holdfast down --volumes    also delete its data, even if it is already down",
 		Args: command.Args(0, 0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			name, err := cli.AppName(cmd.Context())
-			if err != nil {
-				return err
-			}
+		RunE: cli.InApp(func(ctx context.Context, name string, _ []string) error {
 			switch {
 			case f.volumes && f.detach:
 				return command.Usagef("--volumes cannot be used with --detach: volumes are deleted once the app is gone")
@@ -48,8 +44,8 @@ func DownCommand(cli *command.CLI) *cobra.Command {
 			case f.rmi != "" && f.rmi != "all" && f.rmi != "local":
 				return command.Usagef("--rmi %s: want all, or local for images built only for this app", f.rmi)
 			}
-			return takeDown(cmd.Context(), cli, name, f)
-		},
+			return takeDown(ctx, cli, name, f)
+		}),
 	}
 	fl := cmd.Flags()
 	fl.BoolVarP(&f.volumes, "volumes", "v", false, "delete the app's volumes and their data")
@@ -89,11 +85,7 @@ func takeDown(ctx context.Context, cli *command.CLI, name string, f downFlags) e
 	if err != nil {
 		return err
 	}
-	if cli.JSON {
-		return cli.PrintJSON(changes)
-	}
-	cli.Printf("%s is down\n", name)
-	return nil
+	return cli.PrintResult(changes, "%s is down\n", name)
 }
 
 // deleteVolumes removes the volumes of an app after down. It skips external volumes and those that

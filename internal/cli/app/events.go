@@ -24,9 +24,9 @@ func EventsCommand(cli *command.CLI) *cobra.Command {
 		Args:              command.Args(0, 1),
 		ValidArgsFunction: cli.Complete(1, command.ServiceNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
-			n, err := command.ParseTail(tail)
+			n, err := command.ParseTail(tail, "events")
 			if err != nil {
-				return command.Usagef("--tail %s: want a number of events, or all", tail)
+				return err
 			}
 			since, until, err := command.ParseTimes(from, to, follow, cli.Now())
 			if err != nil {
@@ -36,24 +36,11 @@ func EventsCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := api.EventsRequest{App: name, Since: since, Until: until, Tail: n, Follow: follow}
-			if len(given) > 0 {
-				req.Service = given[0]
-			}
-			named := cli.NodeNamer(cmd.Context())
-			defer cli.WatchQuorum(cmd.Context(), follow)()
-			for e, err := range cli.API().Events(cmd.Context(), req) {
-				if err != nil && follow {
-					return command.SilenceInterrupt(err)
-				}
-				if err != nil {
-					return err
-				}
-				if err := printEvent(cli, e, named); err != nil {
-					return err
-				}
-			}
-			return nil
+			req := api.EventsRequest{App: name, Service: strings.Join(given, ""), Since: since, Until: until, Tail: n, Follow: follow}
+			st, named := cli.OutStyle(), cli.NodeNamer(cmd.Context())
+			return command.PrintLog(cmd.Context(), cli, cli.API().Events(cmd.Context(), req), follow, func(e holdfast.Event) string {
+				return eventLine(st, named, e)
+			})
 		},
 	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events")
@@ -63,14 +50,9 @@ func EventsCommand(cli *command.CLI) *cobra.Command {
 	return cmd
 }
 
-func printEvent(cli *command.CLI, e holdfast.Event, named *strings.Replacer) error {
-	if cli.JSON {
-		return cli.PrintJSONLine(e)
-	}
-	st := cli.OutStyle()
-	_, err := fmt.Fprintf(cli.Stdout, "%s  %s  %-24s  %s\n",
+func eventLine(st output.Style, named *strings.Replacer, e holdfast.Event) string {
+	return fmt.Sprintf("%s  %s  %-24s  %s",
 		st.Dim(e.Time.Local().Format("2006-01-02 15:04:05.000")), eventColour(st, e.Type), named.Replace(subject(e)), named.Replace(output.ShortDigests(e.Message)))
-	return err
 }
 
 func eventColour(st output.Style, t holdfast.EventType) string {

@@ -9,31 +9,19 @@ import (
 
 	"github.com/holdfast/holdfast/internal/cli/command"
 	replicacmd "github.com/holdfast/holdfast/internal/cli/replica"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // InspectCommand returns the command `holdfast inspect`.
 func InspectCommand(cli *command.CLI) *cobra.Command {
 	var kind string
-	cmd := &cobra.Command{
-		Use:   "inspect NAME...",
-		Short: "Print details of an app, service, replica, node, image or volume as JSON",
-		Example: "  holdfast inspect web.1\n" +
-			"  holdfast inspect --type image nginx:1.27",
-		Args:              command.Args(1, -1),
-		ValidArgsFunction: cli.Complete(-1, allNames),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			var out []any
-			for _, n := range names {
-				v, err := inspectName(cmd.Context(), cli, kind, n)
-				if err != nil {
-					return err
-				}
-				out = append(out, v)
-			}
-			return cli.PrintJSON(out)
-		},
-	}
+	cmd := command.Inspect(cli, "NAME", "Print details of an app, service, replica, node, image or volume as JSON", allNames,
+		func(_ *api.Client, ctx context.Context, name string) (any, error) {
+			return inspectName(ctx, cli, kind, name)
+		})
+	cmd.Example = "  holdfast inspect web.1\n" +
+		"  holdfast inspect --type image nginx:1.27"
 	cmd.Flags().StringVar(&kind, "type", "", "type of NAME, if it is ambiguous: app, service, replica, node, image or volume")
 	return cmd
 }
@@ -84,16 +72,12 @@ func inspectName(ctx context.Context, cli *command.CLI, kind, name string) (any,
 }
 
 func findService(ctx context.Context, cli *command.CLI, name string) (any, error) {
-	views, err := cli.AppViews(ctx)
+	found, err := cli.Services(ctx, nil, func(s api.ServiceView) bool { return s.Name == name })
 	if err != nil {
 		return nil, err
 	}
-	for _, v := range views {
-		for _, s := range v.Services {
-			if s.Name == name {
-				return serviceWithSpec(ctx, cli, v.Name, name)
-			}
-		}
+	if len(found) > 0 {
+		return serviceWithSpec(ctx, cli, found[0].App, name)
 	}
 	return nil, holdfast.Errorf(holdfast.ErrNotFound, "no service %q", name)
 }

@@ -26,15 +26,11 @@ func SafetyCommand(cli *command.CLI) *cobra.Command {
 		Example:           "  holdfast safety\n  holdfast safety db",
 		Args:              command.Args(0, -1),
 		ValidArgsFunction: cli.Complete(-1, command.ServiceNames),
-		RunE:              func(cmd *cobra.Command, services []string) error { return safety(cmd.Context(), cli, services) },
+		RunE:              cli.InApp(func(ctx context.Context, app string, services []string) error { return safety(ctx, cli, app, services) }),
 	}
 }
 
-func safety(ctx context.Context, cli *command.CLI, services []string) error {
-	name, err := cli.AppName(ctx)
-	if err != nil {
-		return err
-	}
+func safety(ctx context.Context, cli *command.CLI, name string, services []string) error {
 	reports, err := cli.API().Safety(ctx, name)
 	if err != nil {
 		return err

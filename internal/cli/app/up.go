@@ -210,14 +210,11 @@ func selectServices(d *holdfast.Deployment, services []string) {
 
 // applyScale sets the replicas of --scale.
 func applyScale(d *holdfast.Deployment, pairs []string) error {
+	known := command.NamesOf(d.Services, func(s holdfast.Spec) string { return s.Name })
 	for _, pair := range pairs {
 		name, n, err := servicecmd.ParseScale(pair)
 		if err != nil {
 			return command.Usagef("--scale %s", err)
-		}
-		var known []string
-		for _, s := range d.Services {
-			known = append(known, s.Name)
 		}
 		switch i := slices.Index(known, name); {
 		case i < 0:

@@ -43,10 +43,7 @@ func upFor(ctx context.Context, cli *command.CLI, f upFlags, services []string) 
 		}
 		after = again.Revision
 	}
-	var deployed []string // the app's other services keep running
-	for _, spec := range p.Deployment.Services {
-		deployed = append(deployed, spec.Name)
-	}
+	deployed := command.NamesOf(p.Deployment.Services, func(s holdfast.Spec) string { return s.Name }) // the app's other services keep running
 	defer func() {
 		if err := servicecmd.ChangeInApp(context.WithoutCancel(ctx), cli, p.Name, deployed, servicecmd.Options{Stops: true}, f.Bind(cli.API().StopService)); err != nil {
 			cli.Note("stop %s: %v", p.Name, err)

@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
-	"github.com/holdfast/holdfast/internal/cli/output"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -20,20 +19,16 @@ func WaitCommand(cli *command.CLI) *cobra.Command {
 		Long: "Waits for the services' current or most recent replicas, not for their replacements. It returns the\n" +
 			"exit code of the last one.",
 		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.ServiceNames),
-		RunE: func(cmd *cobra.Command, services []string) error {
-			name, err := cli.AppName(cmd.Context())
-			if err != nil {
-				return err
-			}
-			code, err := waitEnded(cmd.Context(), cli, name, services)
+		RunE: cli.InApp(func(ctx context.Context, name string, services []string) error {
+			code, err := waitEnded(ctx, cli, name, services)
 			if err == nil && down {
-				err = Down(cmd.Context(), cli, name)
+				err = Down(ctx, cli, name)
 			}
 			if err == nil && code != 0 {
 				err = &command.ExitError{Code: code}
 			}
 			return err
-		},
+		}),
 	}
 	cmd.Flags().BoolVar(&down, "down-project", false, "then take the app down")
 	return cmd
@@ -93,10 +88,10 @@ func latest(v api.AppView, services []string) (map[string]bool, error) {
 				last = r
 			}
 		}
-		if output.CountActive(s) == 0 && last.ID == "" {
+		if s.CountActive() == 0 && last.ID == "" {
 			return nil, fmt.Errorf("wait for %s: %w", s.Name, holdfast.Errorf(holdfast.ErrNotFound, "it has never had a replica"))
 		}
-		if output.CountActive(s) == 0 {
+		if s.CountActive() == 0 {
 			out[last.ID] = true
 		}
 	}

@@ -31,9 +31,7 @@ type benchFlags struct {
 
 // Command returns the command `holdfast service bench`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "bench", Short: "Measure a service", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(isolationCommand(cli))
-	return cmd
+	return command.Group("bench", "Measure a service", isolationCommand(cli))
 }
 
 func isolationCommand(cli *command.CLI) *cobra.Command {

@@ -38,9 +38,10 @@ func AlertsCommand(cli *command.CLI) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&failOn, "fail-on", "", "exit with 1 if an alert has at least this severity: critical or warning")
-	webhook := &cobra.Command{Use: "webhook", Short: "Manage the webhooks that are notified of alerts", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	webhook.AddCommand(webhookAddCommand(cli), webhookListCommand(cli), webhookTestCommand(cli), webhookRemoveCommand(cli))
-	cmd.AddCommand(webhook)
+	cmd.AddCommand(command.Group("webhook", "Manage the webhooks that are notified of alerts",
+		webhookAddCommand(cli), webhookListCommand(cli), webhookTestCommand(cli),
+		command.Remove(cli, "NAME", "Remove webhooks and discard their queues", webhookNames, (*api.Client).RemoveWebhook),
+	))
 	return cmd
 }
 
@@ -103,23 +104,13 @@ func readWebhookURL(ctx context.Context, cli *command.CLI) (string, error) {
 }
 
 func webhookListCommand(cli *command.CLI) *cobra.Command {
-	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List the webhooks and their delivery status", Args: command.Args(0, 0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			webhooks, err := cli.API().Webhooks(cmd.Context())
-			if err != nil {
-				return err
-			}
-			if cli.JSON {
-				return cli.PrintJSON(webhooks)
-			}
-			t := output.NewTable("WEBHOOK", "HOST", "DELIVERED", "QUEUED", "DROPPED", "ERROR")
-			for _, w := range webhooks {
-				t.AddRow(w.Name, w.Host, cli.TimeAgo(w.Delivered), strconv.Itoa(w.Queued), strconv.Itoa(w.Dropped), w.Error)
-			}
-			return t.Write(cli.Stdout)
-		},
-	}
+	return command.List(cli, "List the webhooks and their delivery status", (*api.Client).Webhooks, func(webhooks []api.WebhookView) error {
+		t := output.NewTable("WEBHOOK", "HOST", "DELIVERED", "QUEUED", "DROPPED", "ERROR")
+		for _, w := range webhooks {
+			t.AddRow(w.Name, w.Host, cli.TimeAgo(w.Delivered), strconv.Itoa(w.Queued), strconv.Itoa(w.Dropped), w.Error)
+		}
+		return t.Write(cli.Stdout)
+	})
 }
 
 func webhookTestCommand(cli *command.CLI) *cobra.Command {
@@ -129,29 +120,12 @@ func webhookTestCommand(cli *command.CLI) *cobra.Command {
 			if err := cli.API().TestWebhook(cmd.Context(), given[0]); err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(map[string]string{"delivered": given[0]})
-			}
-			cli.Printf("webhook %s accepted the test message\n", given[0])
-			return nil
+			return cli.PrintResult(map[string]string{"delivered": given[0]}, "webhook %s accepted the test message\n", given[0])
 		},
 	}
 }
 
-func webhookRemoveCommand(cli *command.CLI) *cobra.Command {
-	return &cobra.Command{
-		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove webhooks and discard their queues",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, webhookNames),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			return cli.RemoveEach(names, func(name string) error { return cli.API().RemoveWebhook(cmd.Context(), name) })
-		},
-	}
-}
-
-func webhookNames(ctx context.Context, cli *command.CLI) (names []string) {
+func webhookNames(ctx context.Context, cli *command.CLI) []string {
 	webhooks, _ := cli.API().Webhooks(ctx) // completion shows no errors
-	for _, w := range webhooks {
-		names = append(names, w.Name)
-	}
-	return names
+	return command.NamesOf(webhooks, func(w api.WebhookView) string { return w.Name })
 }

@@ -23,28 +23,17 @@ func AuditCommand(cli *command.CLI) *cobra.Command {
 		Example: "  holdfast cluster audit --app shop --since 24h\n" +
 			"  holdfast cluster audit -f",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			from, err := command.ParseSince(since, cli.Now())
+			from, _, err := command.ParseTimes(since, "", follow, cli.Now())
 			if err != nil {
-				return command.Usagef("--since %s: want a duration like 10m or a time like 2026-01-02T15:04:05Z", since)
+				return err
 			}
-			n, err := command.ParseTail(tail)
+			n, err := command.ParseTail(tail, "entries")
 			if err != nil {
-				return command.Usagef("--tail %s: want a number of entries, or all", tail)
+				return err
 			}
-			named := cli.NodeNamer(cmd.Context())
-			defer cli.WatchQuorum(cmd.Context(), follow)()
-			for e, err := range cli.API().Audit(cmd.Context(), api.AuditRequest{App: app, Since: from, Tail: n, Follow: follow}) {
-				if err != nil && follow {
-					return command.SilenceInterrupt(err)
-				}
-				if err == nil {
-					err = printAudit(cli, e, named)
-				}
-				if err != nil {
-					return err
-				}
-			}
-			return nil
+			st, named := cli.OutStyle(), cli.NodeNamer(cmd.Context())
+			entries := cli.API().Audit(cmd.Context(), api.AuditRequest{App: app, Since: from, Tail: n, Follow: follow})
+			return command.PrintLog(cmd.Context(), cli, entries, follow, func(e holdfast.AuditEntry) string { return auditLine(st, named, e) })
 		},
 	}
 	fl := cmd.Flags()
@@ -55,18 +44,13 @@ func AuditCommand(cli *command.CLI) *cobra.Command {
 	return cmd
 }
 
-func printAudit(cli *command.CLI, e holdfast.AuditEntry, named *strings.Replacer) error {
-	if cli.JSON {
-		return cli.PrintJSONLine(e)
-	}
-	st := cli.OutStyle()
+func auditLine(st output.Style, named *strings.Replacer, e holdfast.AuditEntry) string {
 	outcome := fmt.Sprintf("%-7s", e.Outcome)
 	if e.Outcome == holdfast.OutcomeRefused || e.Outcome == holdfast.OutcomeFailed {
 		outcome = st.Red(outcome)
 	}
-	_, err := fmt.Fprintf(cli.Stdout, "%s  %-12s  %-15s  %s  %-16s  %-24s  %s\n",
+	return fmt.Sprintf("%s  %-12s  %-15s  %s  %-16s  %-24s  %s",
 		st.Dim(e.Time.Local().Format("2006-01-02 15:04:05.000")), e.Who, e.From, outcome, e.Operation, named.Replace(auditSubject(e)), named.Replace(output.ShortDigests(e.Detail)))
-	return err
 }
 
 // auditSubject returns the most specific name of the entry's subject.

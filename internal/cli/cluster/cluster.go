@@ -19,11 +19,11 @@ import (
 
 // Command returns the command `holdfast cluster`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "cluster", Short: "Manage the cluster: status, alerts, metrics, users, ingress, backups and upgrades", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(tokenCommand(cli), userCommand(cli), statusCommand(cli), UpgradeCommand(cli), rotateCommand(cli))
-	cmd.AddCommand(backupCommand(cli), restoreCommand(cli), recoverCommand(cli), readdressCommand(cli))
-	cmd.AddCommand(AlertsCommand(cli), AuditCommand(cli), MetricsCommand(cli), ingress.Command(cli))
-	return cmd
+	return command.Group("cluster", "Manage the cluster: status, alerts, metrics, users, ingress, backups and upgrades",
+		tokenCommand(cli), userCommand(cli), statusCommand(cli), UpgradeCommand(cli), rotateCommand(cli),
+		backupCommand(cli), restoreCommand(cli), recoverCommand(cli), readdressCommand(cli),
+		AlertsCommand(cli), AuditCommand(cli), MetricsCommand(cli), ingress.Command(cli),
+	)
 }
 
 func tokenCommand(cli *command.CLI) *cobra.Command {

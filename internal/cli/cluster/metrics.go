@@ -40,9 +40,7 @@ func MetricsCommand(cli *command.CLI) *cobra.Command {
 	setup.Flags().StringVar(&user, "user", "prometheus", "name of the user")
 	setup.Flags().StringVar(&life, "for", "365d", "certificate lifetime: days, at most 366d, or a duration (12h)")
 	setup.Flags().BoolVar(&replace, "replace", false, "replace the user's credential and revoke the old one")
-	cmd := &cobra.Command{Use: "metrics", Short: "Set up Prometheus and Grafana", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(setup)
-	return cmd
+	return command.Group("metrics", "Set up Prometheus and Grafana", setup)
 }
 
 func setUpMetrics(ctx context.Context, cli *command.CLI, dir string, r api.UserRequest) error {

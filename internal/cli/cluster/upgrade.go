@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -133,10 +134,7 @@ func upgradeOrder(v api.ClusterView) (nodes, away []api.NodeView) {
 }
 
 func nodeList(nodes []api.NodeView) string {
-	var names []string
-	for _, n := range nodes {
-		names = append(names, n.Name)
-	}
+	names := command.NamesOf(nodes, func(n api.NodeView) string { return n.Name })
 	slices.Sort(names)
 	return strings.Join(names, ", ")
 }
@@ -186,8 +184,6 @@ const upgradePollInterval = 200 * time.Millisecond
 // awaitRecovered waits until the node is fully started on the new build and its previously ready replicas are
 // ready again.
 func (u *upgrade) awaitRecovered(ctx context.Context, n api.NodeView, ready []string) (api.Build, error) {
-	tick := time.NewTicker(upgradePollInterval)
-	defer tick.Stop()
 	for {
 		b, err := u.API().Build(ctx, n.ID)
 		switch {
@@ -201,13 +197,8 @@ func (u *upgrade) awaitRecovered(ctx context.Context, n api.NodeView, ready []st
 		default:
 			err = u.readyAgain(ctx, n.ID, ready)
 		}
-		if err == nil {
-			return b, nil
-		}
-		select {
-		case <-ctx.Done():
+		if err == nil || pause.For(ctx, upgradePollInterval) != nil {
 			return b, err
-		case <-tick.C:
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,9 +21,10 @@ import (
 )
 
 func userCommand(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "user", Short: "Manage remote users and their roles", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(userAddCommand(cli), userListCommand(cli), userSetCommand(cli), userRemoveCommand(cli))
-	return cmd
+	return command.Group("user", "Manage remote users and their roles",
+		userAddCommand(cli), userListCommand(cli), userSetCommand(cli),
+		command.Remove(cli, "NAME", "Remove users and close their open connections", userNames, (*api.Client).RemoveUser),
+	)
 }
 
 type userFlags struct {
@@ -130,30 +132,17 @@ type writeOnly struct{ io.Writer }
 func (writeOnly) Close() error { return nil }
 
 func userListCommand(cli *command.CLI) *cobra.Command {
-	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List the users", Args: command.Args(0, 0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			users, err := cli.API().Users(cmd.Context())
-			if err != nil {
-				return err
+	return command.List(cli, "List the users", (*api.Client).Users, func(users []api.User) error {
+		t := output.NewTable("USER", "ROLE", "APPS", "SINCE", "EXPIRES IN", "RENEWED")
+		for _, u := range users {
+			apps, renewed := cmp.Or(strings.Join(u.Apps, " "), "all"), "automatically"
+			if u.Once {
+				renewed = "no"
 			}
-			if cli.JSON {
-				return cli.PrintJSON(users)
-			}
-			t := output.NewTable("USER", "ROLE", "APPS", "SINCE", "EXPIRES IN", "RENEWED")
-			for _, u := range users {
-				apps, renewed := strings.Join(u.Apps, " "), "automatically"
-				if apps == "" {
-					apps = "all"
-				}
-				if u.Once {
-					renewed = "no"
-				}
-				t.AddRow(u.Name, string(u.Role), apps, u.Since.Local().Format(time.DateTime), output.ExpiresIn(cli.Now(), u.Expires), renewed)
-			}
-			return t.Write(cli.Stdout)
-		},
-	}
+			t.AddRow(u.Name, string(u.Role), apps, u.Since.Local().Format(time.DateTime), output.ExpiresIn(cli.Now(), u.Expires), renewed)
+		}
+		return t.Write(cli.Stdout)
+	})
 }
 
 func userSetCommand(cli *command.CLI) *cobra.Command {
@@ -183,11 +172,7 @@ func userSetCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(u)
-			}
-			cli.Printf("user %s, %s\n", u.Name, u.Scope())
-			return nil
+			return cli.PrintResult(u, "user %s, %s\n", u.Name, u.Scope())
 		},
 	}
 	f := cmd.Flags()
@@ -197,24 +182,7 @@ func userSetCommand(cli *command.CLI) *cobra.Command {
 	return cmd
 }
 
-func userRemoveCommand(cli *command.CLI) *cobra.Command {
-	return &cobra.Command{
-		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove users and close their open connections",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, userNames),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			return cli.RemoveEach(names, func(name string) error { return cli.API().RemoveUser(cmd.Context(), name) })
-		},
-	}
-}
-
 func userNames(ctx context.Context, cli *command.CLI) []string {
-	users, err := cli.API().Users(ctx)
-	if err != nil {
-		return nil
-	}
-	var names []string
-	for _, u := range users {
-		names = append(names, u.Name)
-	}
-	return names
+	users, _ := cli.API().Users(ctx) // completion shows no errors
+	return command.NamesOf(users, func(u api.User) string { return u.Name })
 }

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"sync"
 
@@ -42,13 +43,7 @@ const DefaultSocket = "/run/holdfast/api.sock"
 
 // SocketPath returns the local agent's socket: --socket, HOLDFAST_SOCKET or the default.
 func (cli *CLI) SocketPath() string {
-	if cli.SocketFlag != "" {
-		return cli.SocketFlag
-	}
-	if s := cli.Getenv("HOLDFAST_SOCKET"); s != "" {
-		return s
-	}
-	return DefaultSocket
+	return cmp.Or(cli.SocketFlag, cli.Getenv("HOLDFAST_SOCKET"), DefaultSocket)
 }
 
 // API returns the client for the local agent or the selected cluster.

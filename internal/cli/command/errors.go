@@ -156,10 +156,8 @@ func Unknown(cmd *cobra.Command, given []string) error {
 // CheckName returns an error with a suggestion if name is not in known. The suggestion may also
 // come from others.
 func CheckName(noun, name string, known []string, others ...string) error {
-	for _, k := range known {
-		if k == name {
-			return nil
-		}
+	if slices.Contains(known, name) {
+		return nil
 	}
 	text := fmt.Sprintf("no %s %q", noun, name)
 	if near := suggest.Nearest(name, append(others, known...)); near != "" {

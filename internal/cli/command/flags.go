@@ -124,14 +124,14 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 	return time.Time{}, fmt.Errorf("invalid time %q", text)
 }
 
-// ParseTail parses --tail. It returns -1 for "all".
-func ParseTail(text string) (int, error) {
+// ParseTail parses --tail, a number of what. It returns -1 for "all".
+func ParseTail(text, what string) (int, error) {
 	if text == "all" || text == "" {
 		return -1, nil
 	}
 	var n int
 	if _, err := fmt.Sscanf(text+"\n", "%d\n", &n); err != nil || n < 0 {
-		return 0, fmt.Errorf("invalid number %q", text)
+		return 0, Usagef("--tail %s: want a number of %s, or all", text, what)
 	}
 	return n, nil
 }

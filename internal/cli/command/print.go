@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"strings"
 	"time"
@@ -15,9 +16,14 @@ import (
 )
 
 // PrintJSON prints v as one indented document.
-func (cli *CLI) PrintJSON(v any) error {
+func (cli *CLI) PrintJSON(v any) error { return cli.printJSON(v, "  ") }
+
+// PrintJSONLine prints v as one line of JSON.
+func (cli *CLI) PrintJSONLine(v any) error { return cli.printJSON(v, "") }
+
+func (cli *CLI) printJSON(v any, indent string) error {
 	enc := json.NewEncoder(cli.Stdout)
-	enc.SetIndent("", "  ")
+	enc.SetIndent("", indent)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(v); err != nil {
 		return fmt.Errorf("print: %w", err)
@@ -25,12 +31,32 @@ func (cli *CLI) PrintJSON(v any) error {
 	return nil
 }
 
-// PrintJSONLine prints v as one line of JSON.
-func (cli *CLI) PrintJSONLine(v any) error {
-	enc := json.NewEncoder(cli.Stdout)
-	enc.SetEscapeHTML(false)
-	if err := enc.Encode(v); err != nil {
-		return fmt.Errorf("print: %w", err)
+// PrintResult prints v with --json, and otherwise the formatted text.
+func (cli *CLI) PrintResult(v any, format string, args ...any) error {
+	if cli.JSON {
+		return cli.PrintJSON(v)
+	}
+	cli.Printf(format, args...)
+	return nil
+}
+
+// PrintLog prints each entry of a log as a line of JSON with --json, and otherwise as the text that line returns. A log that is
+// followed ends with ctrl-c.
+func PrintLog[T any](ctx context.Context, cli *CLI, entries iter.Seq2[T, error], follow bool, line func(T) string) error {
+	defer cli.WatchQuorum(ctx, follow)()
+	for e, err := range entries {
+		switch {
+		case err != nil && follow:
+			return SilenceInterrupt(err)
+		case err != nil:
+		case cli.JSON:
+			err = cli.PrintJSONLine(e)
+		default:
+			_, err = fmt.Fprintln(cli.Stdout, line(e))
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -99,10 +99,7 @@ func (cli *CLI) AppName(ctx context.Context) (string, error) {
 	case 1:
 		return apps[0].Name, nil
 	}
-	names := make([]string, len(apps))
-	for i, v := range apps {
-		names[i] = v.Name
-	}
+	names := NamesOf(apps, func(v api.AppView) string { return v.Name })
 	return "", Usagef("which app? name one with --app: %s", strings.Join(names, ", "))
 }
 
@@ -168,29 +165,45 @@ func (cli *CLI) AppViews(ctx context.Context) ([]api.AppView, error) {
 	return []api.AppView{v}, err
 }
 
+// Services returns the services of AppViews that keep accepts; a nil keep accepts all. If names is not empty, it returns only those,
+// and an unknown name is an error.
+func (cli *CLI) Services(ctx context.Context, names []string, keep func(api.ServiceView) bool) ([]api.ServiceView, error) {
+	views, err := cli.AppViews(ctx)
+	if err == nil {
+		views, err = OnlyServices(views, names)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(ServicesOf(views), func(s api.ServiceView) bool { return keep != nil && !keep(s) }), nil
+}
+
+// ServicesOf returns the services of all views. The result is never nil, so that it encodes as [].
+func ServicesOf(views []api.AppView) []api.ServiceView {
+	all := []api.ServiceView{}
+	for _, v := range views {
+		all = append(all, v.Services...)
+	}
+	return all
+}
+
 // OnlyServices keeps only the named services. An unknown name is an error.
 func OnlyServices(views []api.AppView, names []string) ([]api.AppView, error) {
 	if len(names) == 0 {
 		return views, nil
 	}
-	var known []string
-	wanted := map[string]bool{}
-	for _, n := range names {
-		wanted[n] = true
-	}
-	for i := range views {
-		var keep []api.ServiceView
-		for _, s := range views[i].Services {
-			known = append(known, s.Name)
-			if wanted[s.Name] {
-				keep = append(keep, s)
-			}
-		}
-		views[i].Services = keep
-	}
+	known := NamesOf(ServicesOf(views), func(s api.ServiceView) string { return s.Name })
 	for _, n := range names {
 		if err := CheckName("service", n, known); err != nil {
 			return nil, err
+		}
+	}
+	for i, v := range views {
+		views[i].Services = nil
+		for _, s := range v.Services {
+			if slices.Contains(names, s.Name) {
+				views[i].Services = append(views[i].Services, s)
+			}
 		}
 	}
 	return views, nil

@@ -92,11 +92,7 @@ func backupCommand(cli *command.CLI) *cobra.Command {
 			if err := runTool(cmd.Context(), cli, &s, database.TakeTool, nil, decodeInto(&base)); err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(base)
-			}
-			cli.Printf("stored backup %s (%s)\n", base.ID, output.Size(base.Bytes))
-			return nil
+			return cli.PrintResult(base, "stored backup %s (%s)\n", base.ID, output.Size(base.Bytes))
 		},
 	}
 }

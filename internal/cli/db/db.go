@@ -31,39 +31,18 @@ func Command(cli *command.CLI) *cobra.Command {
 		statusCommand(cli), shellCommand(cli), switchoverCommand(cli), promoteCommand(cli), rebuildCommand(cli),
 		backupCommand(cli), backupsCommand(cli), restoreCommand(cli),
 	} {
-		sub.ValidArgsFunction = cli.Complete(1, databaseNames)
+		sub.ValidArgsFunction = cli.Complete(1, command.ServiceNamesIf(isDatabase))
 		cmd.AddCommand(sub)
 	}
 	cmd.AddCommand(keyCommand(cli))
 	return cmd
 }
 
-func databaseNames(ctx context.Context, cli *command.CLI) (names []string) {
-	for _, s := range databasesOf(cli.AppViewsOrNone(ctx)) {
-		names = append(names, s.Name)
-	}
-	return names
-}
-
-func databasesOf(views []api.AppView) []api.ServiceView {
-	all := []api.ServiceView{}
-	for _, v := range views {
-		for _, s := range v.Services {
-			if s.Database != nil {
-				all = append(all, s)
-			}
-		}
-	}
-	return all
-}
+func isDatabase(s api.ServiceView) bool { return s.Database != nil }
 
 // findDatabases returns the replicated databases that given names, or all. It returns an error if there are none.
 func findDatabases(ctx context.Context, cli *command.CLI, given []string) ([]api.ServiceView, error) {
-	views, err := cli.AppViews(ctx)
-	if err == nil && len(given) > 0 {
-		views, err = command.OnlyServices(views, given)
-	}
-	all := databasesOf(views)
+	all, err := cli.Services(ctx, given, isDatabase)
 	if err == nil && len(all) == 0 {
 		what := "there is no replicated database"
 		if len(given) > 0 {
@@ -81,10 +60,7 @@ func findDatabase(ctx context.Context, cli *command.CLI, given []string) (api.Se
 		return api.ServiceView{}, err
 	}
 	if len(all) > 1 {
-		var names []string
-		for _, s := range all {
-			names = append(names, s.App+"/"+s.Name)
-		}
+		names := command.NamesOf(all, func(s api.ServiceView) string { return s.App + "/" + s.Name })
 		return api.ServiceView{}, command.Usagef("there are several databases (%s): name the service, and its app with --app", strings.Join(names, ", "))
 	}
 	return all[0], nil
@@ -286,11 +262,7 @@ func awaitPrimary(ctx context.Context, cli *command.CLI, before *api.ServiceView
 		if before.Database.Open && db.Primary == before.Database.Primary {
 			return holdfast.Errorf(holdfast.ErrConflict, "the primary of database %s is still on node %s: see holdfast events", before.Name, at)
 		}
-		if cli.JSON {
-			return cli.PrintJSON(db)
-		}
-		cli.Printf("the primary of database %s is on node %s\n", before.Name, at)
-		return nil
+		return cli.PrintResult(db, "the primary of database %s is on node %s\n", before.Name, at)
 	}
 	return cmp.Or(ctx.Err(), holdfast.Errorf(holdfast.ErrUnavailable, "database %s has no new primary yet (%s): see holdfast db status", before.Name, reason))
 }

@@ -36,17 +36,12 @@ func Command(cli *command.CLI) *cobra.Command {
 
 func listCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls [SERVICE...]", Short: "List the servers of fleets", Args: command.Args(0, -1), ValidArgsFunction: cli.Complete(-1, fleetNames),
+		Use: "ls [SERVICE...]", Short: "List the servers of fleets", Args: command.Args(0, -1), ValidArgsFunction: cli.Complete(-1, command.ServiceNamesIf(isFleet)),
 		RunE: func(cmd *cobra.Command, given []string) error {
-			views, err := cli.AppViews(cmd.Context())
-			if err == nil {
-				views, err = command.OnlyServices(views, given)
-			}
-			if err != nil {
-				return err
-			}
-			fleets := fleetsOf(views)
+			fleets, err := cli.Services(cmd.Context(), given, isFleet)
 			switch {
+			case err != nil:
+				return err
 			case len(fleets) == 0 || len(fleets) < len(given):
 				return holdfast.Errorf(holdfast.ErrNotFound, "no such fleet: a service becomes one with x-holdfast: {fleet: {}}")
 			case cli.JSON:
@@ -135,7 +130,7 @@ func allocateCommand(cli *command.CLI) *cobra.Command {
 		Long: "Without SERVICE, any fleet of the app that matches is used. The server is released if no player arrives within\n" +
 			"the fleet's join_timeout.",
 		Example: "  holdfast fleet allocate\n  holdfast fleet allocate --id match-1842 --label mode=ctf\n  holdfast fleet allocate --free clients=2",
-		Args:    command.Args(0, 1), ValidArgsFunction: cli.Complete(1, fleetNames),
+		Args:    command.Args(0, 1), ValidArgsFunction: cli.Complete(1, command.ServiceNamesIf(isFleet)),
 		RunE: func(cmd *cobra.Command, given []string) (err error) {
 			r.Service, r.Wait, r.Annotations = strings.Join(given, ""), new(holdfast.Duration(wait)), map[string]string{}
 			if name, amount, _ := strings.Cut(free, "="); free != "" {
@@ -225,26 +220,11 @@ func releaseCommand(cli *command.CLI) *cobra.Command {
 	}
 }
 
-func fleetsOf(views []api.AppView) (fleets []api.ServiceView) {
-	for _, v := range views {
-		for _, s := range v.Services {
-			if s.Fleet != nil {
-				fleets = append(fleets, s)
-			}
-		}
-	}
-	return fleets
-}
-
-func fleetNames(ctx context.Context, cli *command.CLI) (names []string) {
-	for _, s := range fleetsOf(cli.AppViewsOrNone(ctx)) {
-		names = append(names, s.Name)
-	}
-	return names
-}
+func isFleet(s api.ServiceView) bool { return s.Fleet != nil }
 
 func allocationIDs(ctx context.Context, cli *command.CLI) (ids []string) {
-	for _, s := range fleetsOf(cli.AppViewsOrNone(ctx)) {
+	fleets, _ := cli.Services(ctx, nil, isFleet) // completion shows no errors
+	for _, s := range fleets {
 		for _, r := range s.Replicas {
 			if r.Allocation != nil {
 				ids = append(ids, r.Allocation.ID)

@@ -19,25 +19,19 @@ import (
 
 // Command returns the command `holdfast image`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "image", Short: "Manage this node's images", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
 	build := BuildCommand(cli)
 	cli.AddProjectFlags(build)
-	cmd.AddCommand(listCommand(cli), pullImagesCommand(cli), importCommand(cli), build, tagCommand(cli), removeCommand(cli), pruneCommand(cli))
-	return cmd
+	return command.Group("image", "Manage this node's images",
+		listCommand(cli), pullImagesCommand(cli), importCommand(cli), build, tagCommand(cli), pruneCommand(cli),
+		command.Remove(cli, "IMAGE", "Remove images that no release in the history needs", command.ImageNames, (*api.Client).RemoveImage),
+	)
 }
 
 func listCommand(cli *command.CLI) *cobra.Command {
 	var quiet bool
-	cmd := &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List the images", Args: command.Args(0, 0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			images, err := cli.API().Images(cmd.Context())
-			if err != nil {
-				return err
-			}
-			return listImages(cli, images, quiet)
-		},
-	}
+	cmd := command.List(cli, "List the images", (*api.Client).Images, func(images []api.Image) error {
+		return listImages(cli, images, quiet)
+	})
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	return cmd
 }
@@ -69,15 +63,12 @@ func ComposeListCommand(cli *command.CLI) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "images [SERVICE...]", Short: "List the images that services run",
 		Args: command.Args(0, -1), ValidArgsFunction: cli.Complete(-1, command.ServiceNames),
-		RunE: func(cmd *cobra.Command, services []string) error {
-			views, err := cli.AppViews(cmd.Context())
-			if err == nil {
-				views, err = command.OnlyServices(views, services)
-			}
+		RunE: func(cmd *cobra.Command, names []string) error {
+			services, err := cli.Services(cmd.Context(), names, nil)
 			if err != nil {
 				return err
 			}
-			images, rows, err := imagesOf(cmd.Context(), cli, views)
+			images, rows, err := imagesOf(cmd.Context(), cli, services)
 			switch {
 			case err != nil:
 				return err
@@ -94,28 +85,26 @@ func ComposeListCommand(cli *command.CLI) *cobra.Command {
 
 // imagesOf returns the services' distinct images, and a row for each replica that has not exited.
 // For an image that is only on other nodes, only the name is known.
-func imagesOf(ctx context.Context, cli *command.CLI, views []api.AppView) (images []api.Image, rows []imageRow, err error) {
+func imagesOf(ctx context.Context, cli *command.CLI, services []api.ServiceView) (images []api.Image, rows []imageRow, err error) {
 	known := map[string]api.Image{}
-	for _, v := range views {
-		for _, s := range v.Services {
-			img, ok := known[s.Image]
-			if !ok {
-				img, err = cli.API().Image(ctx, s.Image)
-				if err != nil && !errors.Is(err, holdfast.ErrNotFound) {
-					return nil, nil, err
-				}
-				img.Name, img.InUse = output.ShortImage(s.Image), true
-				known[s.Image], images = img, append(images, img)
+	for _, s := range services {
+		img, ok := known[s.Image]
+		if !ok {
+			img, err = cli.API().Image(ctx, s.Image)
+			if err != nil && !errors.Is(err, holdfast.ErrNotFound) {
+				return nil, nil, err
 			}
-			name, _, _ := strings.Cut(s.Image, "@")
-			repo, tag := name, "latest"
-			if i := strings.LastIndexByte(name, ':'); i > strings.LastIndexByte(name, '/') {
-				repo, tag = name[:i], name[i+1:]
-			}
-			for _, r := range s.Replicas {
-				if !r.Status.State.Ended() {
-					rows = append(rows, imageRow{img.Digest, r.ID, repo, tag, img.Platform, img.SizeBytes, img.Created})
-				}
+			img.Name, img.InUse = output.ShortImage(s.Image), true
+			known[s.Image], images = img, append(images, img)
+		}
+		name, _, _ := strings.Cut(s.Image, "@")
+		repo, tag := name, "latest"
+		if i := strings.LastIndexByte(name, ':'); i > strings.LastIndexByte(name, '/') {
+			repo, tag = name[:i], name[i+1:]
+		}
+		for _, r := range s.Replicas {
+			if !r.Status.State.Ended() {
+				rows = append(rows, imageRow{img.Digest, r.ID, repo, tag, img.Platform, img.SizeBytes, img.Created})
 			}
 		}
 	}
@@ -228,16 +217,6 @@ func tagCommand(cli *command.CLI) *cobra.Command {
 				return err
 			}
 			return printImages(cli, []api.Image{img})
-		},
-	}
-}
-
-func removeCommand(cli *command.CLI) *cobra.Command {
-	return &cobra.Command{
-		Use: "rm IMAGE...", Aliases: []string{"remove"}, Short: "Remove images that no release in the history needs",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.ImageNames),
-		RunE: func(cmd *cobra.Command, refs []string) error {
-			return cli.RemoveEach(refs, func(ref string) error { return cli.API().RemoveImage(cmd.Context(), ref) })
 		},
 	}
 }

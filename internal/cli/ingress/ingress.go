@@ -69,9 +69,7 @@ func addCommand(cli *command.CLI) *cobra.Command {
 	f.StringVar(&ip.Interface, "interface", "", "network interface that gets the address (default: the one on its subnet)")
 	f.StringVar(&ip.Hook, "hook", "", "PATH of a program on each node that routes the address to that node")
 	f.Uint8Var(&ip.RouterID, "router-id", 0, "VRRP router ID, if other software on the nodes uses the default (default: 255, counting down)")
-	if err := cmd.RegisterFlagCompletionFunc("nodes", cli.Complete(-1, command.NodeNames)); err != nil {
-		panic(err) // there is no such flag
-	}
+	_ = cmd.RegisterFlagCompletionFunc("nodes", cli.Complete(-1, command.NodeNames)) // the flag exists
 	return cmd
 }
 

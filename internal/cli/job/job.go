@@ -3,6 +3,7 @@ package job
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,32 +19,25 @@ import (
 
 // Command returns the command `holdfast job`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "job", Short: "Manage jobs: services that run to completion", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(listCommand(cli), runCommand(cli))
-	return cmd
+	return command.Group("job", "Manage jobs: services that run to completion",
+		listCommand(cli), runCommand(cli))
 }
 
 func listCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "List the jobs, their schedules and last runs", Args: command.Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			views, err := cli.AppViews(cmd.Context())
+			jobs, err := cli.Services(cmd.Context(), nil, isJob)
 			if err != nil {
 				return err
 			}
-			jobs := []api.ServiceView{}
-			t := output.NewTable("APP", "JOB", "SCHEDULE", "LAST FIRE", "LAST RUN", "RESULT")
-			for _, v := range views {
-				for _, s := range v.Services {
-					if s.Mode == holdfast.Job {
-						jobs = append(jobs, s)
-						run, result := lastRun(s)
-						t.AddRow(v.Name, s.Name, schedule(s.Triggers), output.Age(cli.Now(), lastFire(s)), run, result)
-					}
-				}
-			}
 			if cli.JSON {
 				return cli.PrintJSON(jobs)
+			}
+			t := output.NewTable("APP", "JOB", "SCHEDULE", "LAST FIRE", "LAST RUN", "RESULT")
+			for _, s := range jobs {
+				run, result := lastRun(s)
+				t.AddRow(s.App, s.Name, schedule(s.Triggers), output.Age(cli.Now(), lastFire(s)), run, result)
 			}
 			return t.Write(cli.Stdout)
 		},
@@ -70,15 +64,10 @@ func lastFire(s api.ServiceView) time.Time {
 
 // lastRun is a job's newest replica and how it ended.
 func lastRun(s api.ServiceView) (id, result string) {
-	var last api.ReplicaView
-	for _, r := range s.Replicas {
-		if last.ID == "" || r.Created.After(last.Created) {
-			last = r
-		}
-	}
-	if last.ID == "" {
+	if len(s.Replicas) == 0 {
 		return "", ""
 	}
+	last := slices.MaxFunc(s.Replicas, func(a, b api.ReplicaView) int { return a.Created.Compare(b.Created) })
 	if last.Status.State.Ended() {
 		return last.ID, "exit code " + strconv.Itoa(last.Status.ExitCode)
 	}
@@ -90,32 +79,18 @@ func runCommand(cli *command.CLI) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "run JOB", Short: "Run a job once, print its output and exit with its exit code", Args: command.Args(1, 1),
 		Long:              "It follows the first attempt. If that fails, the job's restart policy may retry it in the background.",
-		ValidArgsFunction: cli.Complete(1, jobNames),
-		RunE: func(cmd *cobra.Command, given []string) error {
-			return jobRun(cmd.Context(), cli, given[0], detach)
-		},
+		ValidArgsFunction: cli.Complete(1, command.ServiceNamesIf(isJob)),
+		RunE: cli.InApp(func(ctx context.Context, app string, given []string) error {
+			return jobRun(ctx, cli, app, given[0], detach)
+		}),
 	}
 	cmd.Flags().BoolVarP(&detach, "detach", "d", false, "return when the run is accepted")
 	return cmd
 }
 
-func jobNames(ctx context.Context, cli *command.CLI) []string {
-	var names []string
-	for _, v := range cli.AppViewsOrNone(ctx) {
-		for _, s := range v.Services {
-			if s.Mode == holdfast.Job {
-				names = append(names, s.Name)
-			}
-		}
-	}
-	return names
-}
+func isJob(s api.ServiceView) bool { return s.Mode == holdfast.Job }
 
-func jobRun(ctx context.Context, cli *command.CLI, job string, detach bool) error {
-	name, err := cli.AppName(ctx)
-	if err != nil {
-		return err
-	}
+func jobRun(ctx context.Context, cli *command.CLI, name, job string, detach bool) error {
 	before, err := cli.API().Service(ctx, name, job)
 	if err != nil {
 		return err

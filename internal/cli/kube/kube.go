@@ -22,7 +22,7 @@ import (
 
 // Command returns the command `holdfast kube`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "kube", Short: "Run Holdfast on Kubernetes, or export an app for it", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
+	cmd := command.Group("kube", "Run Holdfast on Kubernetes, or export an app for it")
 	for _, sub := range []*cobra.Command{installCommand(cli), uninstallCommand(cli), imageCommand(cli)} {
 		sub.Annotations = map[string]string{command.NoProject: "true"}
 		cmd.AddCommand(sub)

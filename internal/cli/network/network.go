@@ -12,6 +12,7 @@ import (
 	agentcmd "github.com/holdfast/holdfast/internal/cli/agent"
 	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/cli/output"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -28,15 +29,11 @@ type networkInfo struct {
 
 // Command returns the command `holdfast network`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "network", Short: "Manage networks shared between apps", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(createCommand(cli), listCommand(cli), &cobra.Command{
-		Use: "rm NETWORK...", Aliases: []string{"remove"}, Short: "Remove unused networks that were made with network create",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, ownNetworkNames),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			return cli.RemoveEach(names, func(n string) error { return removeNetwork(cmd.Context(), cli, n) })
-		},
-	})
-	return cmd
+	remove := func(_ *api.Client, ctx context.Context, name string) error { return removeNetwork(ctx, cli, name) }
+	return command.Group("network", "Manage networks shared between apps",
+		createCommand(cli), listCommand(cli),
+		command.Remove(cli, "NETWORK", "Remove unused networks that were made with network create", ownNetworkNames, remove),
+	)
 }
 
 func createCommand(cli *command.CLI) *cobra.Command {
@@ -79,33 +76,24 @@ func createCommand(cli *command.CLI) *cobra.Command {
 
 func listCommand(cli *command.CLI) *cobra.Command {
 	var quiet bool
-	cmd := &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List the networks", Args: command.Args(0, 0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			all, err := listNetworks(cmd.Context(), cli)
-			if err != nil {
-				return err
-			}
-			if cli.JSON {
-				return cli.PrintJSON(all)
-			}
-			t := output.NewTable("NETWORK", "APP", "SUBNET", "INTERNAL", "USED BY")
-			for _, n := range all {
-				if quiet {
-					cli.Printf("%s\n", n.Name)
-				}
-				internal := ""
-				if n.Internal {
-					internal = "yes"
-				}
-				t.AddRow(n.Name, n.App, n.Subnet.String(), internal, strings.Join(n.UsedBy, ", "))
-			}
+	fetch := func(_ *api.Client, ctx context.Context) ([]networkInfo, error) { return listNetworks(ctx, cli) }
+	cmd := command.List(cli, "List the networks", fetch, func(all []networkInfo) error {
+		t := output.NewTable("NETWORK", "APP", "SUBNET", "INTERNAL", "USED BY")
+		for _, n := range all {
 			if quiet {
-				return nil
+				cli.Printf("%s\n", n.Name)
 			}
-			return t.Write(cli.Stdout)
-		},
-	}
+			internal := ""
+			if n.Internal {
+				internal = "yes"
+			}
+			t.AddRow(n.Name, n.App, n.Subnet.String(), internal, strings.Join(n.UsedBy, ", "))
+		}
+		if quiet {
+			return nil
+		}
+		return t.Write(cli.Stdout)
+	})
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	return cmd
 }
@@ -156,12 +144,8 @@ func removeNetwork(ctx context.Context, cli *command.CLI, name string) error {
 	return err
 }
 
-func ownNetworkNames(ctx context.Context, cli *command.CLI) []string {
-	all, err := listNetworks(ctx, cli)
-	if err != nil {
-		return nil
-	}
-	var names []string
+func ownNetworkNames(ctx context.Context, cli *command.CLI) (names []string) {
+	all, _ := listNetworks(ctx, cli) // completion shows no errors
 	for _, n := range all {
 		if n.App == "" {
 			names = append(names, n.Name)

@@ -4,6 +4,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,16 +20,14 @@ import (
 
 // Command returns the command `holdfast node`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "node", Short: "Manage the cluster's nodes, and check this machine", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(
-		addCommand(cli), listCommand(cli), inspectCommand(cli),
-		drainCommand(cli),
+	return command.Group("node", "Manage the cluster's nodes, and check this machine",
+		addCommand(cli), listCommand(cli), drainCommand(cli),
+		command.Inspect(cli, "NODE", "Print details of nodes as JSON", command.NodeNames, (*api.Client).Node),
 		nodeVerb(cli, "undrain", "Allow scheduling on a drained node again"),
 		nodeVerb(cli, "promote", "Make a node a member, which stores the cluster state"),
 		nodeVerb(cli, "demote", "Make a node a worker, which does not store the cluster state"),
 		labelCommand(cli), removeCommand(cli), DoctorCommand(cli), VMCommand(cli),
 	)
-	return cmd
 }
 
 func listCommand(cli *command.CLI) *cobra.Command {
@@ -89,24 +88,6 @@ func nodeAddress(n api.NodeView) string {
 	return fmt.Sprintf("%s:%d", n.Address, n.Port)
 }
 
-func inspectCommand(cli *command.CLI) *cobra.Command {
-	return &cobra.Command{
-		Use: "inspect NODE...", Short: "Print details of nodes as JSON",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.NodeNames),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			var out []api.NodeView
-			for _, name := range names {
-				n, err := cli.API().Node(cmd.Context(), name)
-				if err != nil {
-					return err
-				}
-				out = append(out, n)
-			}
-			return cli.PrintJSON(out)
-		},
-	}
-}
-
 func nodeVerb(cli *command.CLI, verb, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " NODE...", Short: short, Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.NodeNames),
@@ -148,16 +129,11 @@ func labelCommand(cli *command.CLI) *cobra.Command {
 
 func removeCommand(cli *command.CLI) *cobra.Command {
 	var force bool
-	cmd := &cobra.Command{
-		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Remove a node from the cluster and revoke its certificate",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.NodeNames),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			return cli.RemoveEach(names, func(name string) error {
-				_, err := cli.API().RemoveNode(cmd.Context(), name, force)
-				return err
-			})
-		},
-	}
+	cmd := command.Remove(cli, "NODE", "Remove a node from the cluster and revoke its certificate", command.NodeNames,
+		func(c *api.Client, ctx context.Context, name string) error {
+			_, err := c.RemoveNode(ctx, name, force)
+			return err
+		})
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even if it is alive with replicas, or sessions depend on it")
 	return cmd
 }

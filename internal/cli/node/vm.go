@@ -31,9 +31,7 @@ func VMCommand(cli *command.CLI) *cobra.Command {
 	setup.Flags().BoolVar(&opt.Emulate, "emulate", false, "use emulation if KVM does not work: slow, and not a security boundary")
 	setup.Flags().StringArrayVar(&opt.Packages, "package", nil, "a .deb `FILE` to use instead of downloading; name a kernel and busybox-static")
 	setup.Flags().StringVar(&opt.DataDir, "data", "", "the agent's data `DIR` (default: that of the running or installed agent)")
-	cmd := &cobra.Command{Use: "vm", Short: "Set up virtual machines on this node", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(setup)
-	return cmd
+	return command.Group("vm", "Set up virtual machines on this node", setup)
 }
 
 func setUpVMs(ctx context.Context, cli *command.CLI, opt command.VMOptions) error {

@@ -95,7 +95,7 @@ func serviceLine(st Style, now time.Time, frame, nameWidth int, s *api.ServiceVi
 	count := fmt.Sprintf("%d/%d ready", s.Updated, s.Desired)
 	switch {
 	case s.Removing:
-		count = fmt.Sprintf("%d left", CountActive(s))
+		count = fmt.Sprintf("%d left", s.CountActive())
 	case s.Mode == holdfast.Job:
 		count = "job"
 	}
@@ -229,7 +229,7 @@ func replicaFact(s *api.ServiceView, r api.ReplicaView) string {
 
 func (b *board) serviceFact(s *api.ServiceView) string {
 	if s.Removing {
-		return s.Name + ": removing, " + Plural(CountActive(s), "replica") + " left"
+		return s.Name + ": removing, " + Plural(s.CountActive(), "replica") + " left"
 	}
 	state, why := s.Verdict.State, s.Verdict.Reason
 	if s.Mode == holdfast.Job {

@@ -12,17 +12,6 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// CountActive returns the number of replicas that have not exited.
-func CountActive(s *api.ServiceView) int {
-	n := 0
-	for _, r := range s.Replicas {
-		if !r.Status.State.Ended() {
-			n++
-		}
-	}
-	return n
-}
-
 // fleetNotes says how many allocated servers of each fleet still run another release.
 func fleetNotes(services []api.ServiceView) (notes []string) {
 	for _, s := range services {

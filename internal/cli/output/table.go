@@ -28,8 +28,18 @@ func (t *Table) AddRow(cells ...string) {
 
 // OmitEmpty removes the column with the given heading if no row has a value in it.
 func (t *Table) OmitEmpty(heading string) *Table {
+	return t.omitUnless(heading, func(cell, _ string) bool { return cell != "-" })
+}
+
+// OmitUniform removes the column with the given heading if all rows have the same value in it.
+func (t *Table) OmitUniform(heading string) *Table {
+	return t.omitUnless(heading, func(cell, first string) bool { return cell != first })
+}
+
+// omitUnless removes a column unless needed accepts one of its cells. first is the cell of the first row.
+func (t *Table) omitUnless(heading string, needed func(cell, first string) bool) *Table {
 	column := slices.Index(t.Rows[0], heading)
-	if !slices.ContainsFunc(t.Rows[1:], func(row []string) bool { return row[column] != "-" }) {
+	if !slices.ContainsFunc(t.Rows[1:], func(row []string) bool { return needed(row[column], t.Rows[1][column]) }) {
 		for i, row := range t.Rows {
 			t.Rows[i] = slices.Delete(row, column, column+1)
 		}

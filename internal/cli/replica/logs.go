@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -73,16 +74,7 @@ func printLogs(ctx context.Context, cli *command.CLI, f logFlags, refs []string)
 	}
 	warnOfDeadNodes(ctx, cli, v.Name, req)
 	defer cli.WatchQuorum(ctx, f.follow)()
-	p := newLogPrinter(cli, f, v)
-	for line, err := range cli.API().Logs(ctx, v.Name, req) {
-		if err != nil {
-			return err
-		}
-		if err := p.print(line); err != nil {
-			return err
-		}
-	}
-	return p.flush()
+	return newLogPrinter(cli, f, v).printAll(cli.API().Logs(ctx, v.Name, req))
 }
 
 // warnOfDeadNodes warns about dead nodes that hold logs selected by req.
@@ -111,23 +103,16 @@ func (f logFlags) request(now time.Time) (api.LogsRequest, error) {
 	if err != nil {
 		return api.LogsRequest{}, err
 	}
-	tail, err := command.ParseTail(f.tail)
-	if err != nil {
-		return api.LogsRequest{}, command.Usagef("--tail %s: want a number of lines, or all", f.tail)
-	}
-	return api.LogsRequest{Since: since, Until: until, Tail: tail, Follow: f.follow}, nil
+	tail, err := command.ParseTail(f.tail, "lines")
+	return api.LogsRequest{Since: since, Until: until, Tail: tail, Follow: f.follow}, err
 }
 
 // chooseLogs narrows the request to the services and replicas that refs name.
 func chooseLogs(req *api.LogsRequest, v api.AppView, refs []string) error {
 	for _, ref := range refs {
 		found := match([]api.AppView{v}, ref)
-		isService := false
-		for _, s := range v.Services {
-			isService = isService || s.Name == ref
-		}
 		switch {
-		case isService:
+		case slices.ContainsFunc(v.Services, func(s api.ServiceView) bool { return s.Name == ref }):
 			req.Services = append(req.Services, ref)
 		case len(found) == 0:
 			return noReplica([]api.AppView{v}, ref)
@@ -138,15 +123,13 @@ func chooseLogs(req *api.LogsRequest, v api.AppView, refs []string) error {
 	}
 	// The API intersects the service and replica filters. If the user gave both, send only the
 	// replicas.
-	if len(req.Replicas) > 0 && !onlyServiceNames(refs, req.Services) {
+	if len(req.Replicas) > 0 && len(req.Services) < len(refs) {
 		req.Services = nil
 	} else {
 		req.Replicas = nil
 	}
 	return nil
 }
-
-func onlyServiceNames(refs, services []string) bool { return len(refs) == len(services) }
 
 // logPrinter prints log lines prefixed with the replica's name, in that replica's colour.
 type logPrinter struct {
@@ -172,6 +155,19 @@ func newLogPrinter(cli *command.CLI, f logFlags, v api.AppView) *logPrinter {
 		}
 	}
 	return p
+}
+
+// printAll prints lines until they end.
+func (p *logPrinter) printAll(lines iter.Seq2[api.LogLine, error]) error {
+	for line, err := range lines {
+		if err != nil {
+			return err
+		}
+		if err := p.print(line); err != nil {
+			return err
+		}
+	}
+	return p.flush()
 }
 
 func (p *logPrinter) print(l api.LogLine) error {
@@ -216,13 +212,5 @@ func (p *logPrinter) flush() error {
 // PrintOutput prints a run's output until it ends.
 func PrintOutput(ctx context.Context, cli *command.CLI, app, replica string) error {
 	p := newLogPrinter(cli, logFlags{noPrefix: true}, api.AppView{})
-	for line, err := range cli.API().Logs(ctx, app, api.LogsRequest{Replicas: []string{replica}, Tail: -1, Follow: true}) {
-		if err != nil {
-			return err
-		}
-		if err := p.print(line); err != nil {
-			return err
-		}
-	}
-	return p.flush()
+	return p.printAll(cli.API().Logs(ctx, app, api.LogsRequest{Replicas: []string{replica}, Tail: -1, Follow: true}))
 }

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -45,11 +44,9 @@ func Resolve(ctx context.Context, cli *command.CLI, ref string) (api.ReplicaView
 
 // appsOf lists the apps of replicas, sorted.
 func appsOf(replicas []api.ReplicaView) []string {
-	apps := map[string]bool{}
-	for _, r := range replicas {
-		apps[r.App] = true
-	}
-	return slices.Sorted(maps.Keys(apps))
+	apps := command.NamesOf(replicas, func(r api.ReplicaView) string { return r.App })
+	slices.Sort(apps)
+	return slices.Compact(apps)
 }
 
 // rank orders the replicas that match a name: ready ones first, then newest first.
@@ -70,15 +67,13 @@ func rank(r api.ReplicaView) int {
 // match returns the replicas that ref may mean.
 func match(views []api.AppView, ref string) (found []api.ReplicaView) {
 	service, slot, dotted := cutSlot(ref)
-	for _, v := range views {
-		for _, s := range v.Services {
-			for _, r := range s.Replicas {
-				if r.ID == ref {
-					return []api.ReplicaView{r}
-				}
-				if s.Name == ref || containerName(&s, r) == ref || dotted && s.Name == service && r.Slot == slot {
-					found = append(found, r)
-				}
+	for _, s := range command.ServicesOf(views) {
+		for _, r := range s.Replicas {
+			if r.ID == ref {
+				return []api.ReplicaView{r}
+			}
+			if s.Name == ref || containerName(&s, r) == ref || dotted && s.Name == service && r.Slot == slot {
+				found = append(found, r)
 			}
 		}
 	}
@@ -88,15 +83,13 @@ func match(views []api.AppView, ref string) (found []api.ReplicaView) {
 // noReplica returns the error for a ref that matches no replica.
 func noReplica(views []api.AppView, ref string) error {
 	var services, slots []string
-	for _, v := range views {
-		for _, s := range v.Services {
-			if s.Name == ref {
-				return holdfast.Errorf(holdfast.ErrUnavailable, "service %s has no replica: see holdfast ps", ref)
-			}
-			services = append(services, s.Name)
-			for _, r := range s.Replicas {
-				slots = append(slots, output.ReplicaName(s.Name, r.Slot))
-			}
+	for _, s := range command.ServicesOf(views) {
+		if s.Name == ref {
+			return holdfast.Errorf(holdfast.ErrUnavailable, "service %s has no replica: see holdfast ps", ref)
+		}
+		services = append(services, s.Name)
+		for _, r := range s.Replicas {
+			slots = append(slots, output.ReplicaName(s.Name, r.Slot))
 		}
 	}
 	return command.CheckName("service or replica", ref, services, slots...)
@@ -115,15 +108,10 @@ func cutSlot(ref string) (service string, slot int, ok bool) {
 // InService lists the live replicas of a service.
 func InService(views []api.AppView, service string) []api.ReplicaView {
 	var out []api.ReplicaView
-	for _, v := range views {
-		for _, s := range v.Services {
-			if s.Name != service {
-				continue
-			}
-			for _, r := range s.Replicas {
-				if isLive(r) {
-					out = append(out, r)
-				}
+	for _, s := range command.ServicesOf(views) {
+		for _, r := range s.Replicas {
+			if s.Name == service && isLive(r) {
+				out = append(out, r)
 			}
 		}
 	}

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -40,10 +39,7 @@ func TopCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			service := ""
-			if len(given) > 0 {
-				service = given[0]
-			}
+			service := strings.Join(given, "")
 			once = once || !output.IsTerminal(cli.Stdout)
 			switch {
 			case advice && routes:
@@ -145,25 +141,16 @@ func statsRows(rows []usageRow) []statsRow {
 }
 
 func topTable(rows []usageRow, named *strings.Replacer) *output.Table {
-	apps := slices.ContainsFunc(rows, func(r usageRow) bool { return r.App != rows[0].App })
-	head := []string{"SERVICE", "SLOT", "REPLICA", "CPU", "MEMORY", "LIMIT", "PROCESSES", "READ", "WRITTEN", "NODE"}
-	if apps {
-		head = append([]string{"APP"}, head...)
-	}
-	t := output.NewTable(head...)
+	t := output.NewTable("APP", "SERVICE", "SLOT", "REPLICA", "CPU", "MEMORY", "LIMIT", "PROCESSES", "READ", "WRITTEN", "NODE")
 	for _, r := range rows {
 		limit := ""
 		if r.Stats.MemoryLimit > 0 {
 			limit = output.Size(r.Stats.MemoryLimit)
 		}
-		cells := []string{
-			r.Service, strconv.Itoa(r.Slot), r.ID, fmt.Sprintf("%.1f%%", r.CPUPercent), output.Size(r.Stats.Memory), limit,
-			strconv.FormatInt(r.Stats.PIDs, 10), output.Size(r.ReadRate) + "/s", output.Size(r.WriteRate) + "/s", named.Replace(r.Node),
-		}
-		if apps {
-			cells = append([]string{r.App}, cells...)
-		}
-		t.AddRow(cells...)
+		t.AddRow(
+			r.App, r.Service, strconv.Itoa(r.Slot), r.ID, fmt.Sprintf("%.1f%%", r.CPUPercent), output.Size(r.Stats.Memory), limit,
+			strconv.FormatInt(r.Stats.PIDs, 10), output.Size(r.ReadRate)+"/s", output.Size(r.WriteRate)+"/s", named.Replace(r.Node),
+		)
 	}
-	return t
+	return t.OmitUniform("APP")
 }

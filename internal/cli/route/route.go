@@ -18,24 +18,12 @@ import (
 
 // Command returns the command `holdfast route`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "route", Short: "Inspect the gateway's routes, and trust their local certificates", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(
-		&cobra.Command{
-			Use: "ls", Aliases: []string{"list"}, Short: "List the routes", Args: command.Args(0, 0),
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				routes, err := cli.API().Routes(cmd.Context())
-				if err != nil {
-					return err
-				}
-				if cli.JSON {
-					return cli.PrintJSON(routes)
-				}
-				return routeTable(routes).Write(cli.Stdout)
-			},
-		},
+	return command.Group("route", "Inspect the gateway's routes, and trust their local certificates",
+		command.List(cli, "List the routes", (*api.Client).Routes, func(routes []api.RouteView) error {
+			return routeTable(routes).Write(cli.Stdout)
+		}),
 		testCommand(cli), TrustCommand(cli),
 	)
-	return cmd
 }
 
 func testCommand(cli *command.CLI) *cobra.Command {
@@ -105,10 +93,7 @@ func routePath(r holdfast.Route) string {
 // parseTarget splits a URL, with or without scheme, or a path.
 func parseTarget(text string) (api.RouteRequest, error) {
 	full := text
-	switch {
-	case strings.HasPrefix(text, "/"):
-		full = "http://" + text
-	case !strings.Contains(text, "://"):
+	if strings.HasPrefix(text, "/") || !strings.Contains(text, "://") {
 		full = "http://" + text
 	}
 	u, err := url.Parse(full)

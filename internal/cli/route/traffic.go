@@ -3,7 +3,6 @@ package route
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sort"
 	"strconv"
 	"time"
@@ -128,23 +127,14 @@ func percentile(counts []uint64, share float64) float64 {
 }
 
 func routesTable(rows []TrafficRow) *output.Table {
-	head := []string{"SERVICE", "ROUTE", "REQUESTS", "IN FLIGHT", "P50", "P95", "P99", "4XX", "FAILED", "IN", "OUT"}
-	apps := slices.ContainsFunc(rows, func(r TrafficRow) bool { return r.App != rows[0].App })
-	if apps {
-		head = append([]string{"APP"}, head...)
-	}
-	t := output.NewTable(head...)
+	t := output.NewTable("APP", "SERVICE", "ROUTE", "REQUESTS", "IN FLIGHT", "P50", "P95", "P99", "4XX", "FAILED", "IN", "OUT")
 	for _, r := range rows {
-		cells := []string{
-			r.Service, r.Route, perSecond(r.Rate), strconv.Itoa(r.InFlight), latencyText(r.P50), latencyText(r.P95), latencyText(r.P99),
-			perSecond(r.Refused), perSecond(r.Failed), output.Size(r.In) + "/s", output.Size(r.Out) + "/s",
-		}
-		if apps {
-			cells = append([]string{r.App}, cells...)
-		}
-		t.AddRow(cells...)
+		t.AddRow(
+			r.App, r.Service, r.Route, perSecond(r.Rate), strconv.Itoa(r.InFlight), latencyText(r.P50), latencyText(r.P95), latencyText(r.P99),
+			perSecond(r.Refused), perSecond(r.Failed), output.Size(r.In)+"/s", output.Size(r.Out)+"/s",
+		)
 	}
-	return t
+	return t.OmitUniform("APP")
 }
 
 func perSecond(n float64) string {

@@ -45,22 +45,11 @@ func Command(cli *command.CLI) *cobra.Command {
 		Long: "Services get the new content in a rolling update at their next holdfast up. With --app and no input, the content stays.",
 		Example: "  holdfast secret update api_token token.txt && holdfast up\n" +
 			"  holdfast secret update api_token --app shop --app blog",
-	}), &cobra.Command{
-		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove secrets that no service mounts",
-		Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, s.names),
-		RunE: func(cmd *cobra.Command, names []string) error {
-			return cli.RemoveEach(names, func(name string) error {
-				_, err := cli.API().RemoveSecret(cmd.Context(), name, s.configs)
-				return err
-			})
-		},
-	})
+	}), command.Remove(cli, "NAME", "Remove secrets that no service mounts", s.names, s.remove))
 	for _, sub := range cmd.Commands() {
 		sub.Flags().BoolVar(&s.configs, "config", false, "NAME is a config, not a secret")
 	}
-	cmd.AddCommand(&cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List the secrets and configs, and the services that mount them", Args: command.Args(0, 0), RunE: s.list,
-	})
+	cmd.AddCommand(command.List(cli, "List the secrets and configs, and the services that mount them", (*api.Client).Secrets, s.list))
 	return cmd
 }
 
@@ -131,14 +120,12 @@ func (s *secretCommands) read(ctx context.Context, secret holdfast.Secret, file 
 	return io.ReadAll(io.LimitReader(in, validate.MaxConfigBytes+1)) // the server refuses that much
 }
 
-func (s *secretCommands) list(cmd *cobra.Command, _ []string) error {
-	all, err := s.API().Secrets(cmd.Context())
-	if err != nil {
-		return err
-	}
-	if s.JSON {
-		return s.PrintJSON(all)
-	}
+func (s *secretCommands) remove(c *api.Client, ctx context.Context, name string) error {
+	_, err := c.RemoveSecret(ctx, name, s.configs)
+	return err
+}
+
+func (s *secretCommands) list(all []api.SecretView) error {
 	t := output.NewTable("NAME", "KIND", "APPS", "UPDATED", "USED BY")
 	for _, v := range all {
 		kind := "secret"

@@ -21,27 +21,25 @@ type Options struct {
 	Stops  bool // process dependents before their dependencies
 }
 
-// changed is the result of changing one service.
-type changed struct {
-	service string
-	changes api.Changes
-}
-
-// applyChange calls do and waits until the services reach their desired state.
-func applyChange(ctx context.Context, cli *command.CLI, app string, opt Options, do func(context.Context) ([]changed, error)) error {
+// applyChange runs call on each service, and waits until the services reach their desired state. It stops at the first error, and
+// does not undo earlier changes.
+func applyChange(ctx context.Context, cli *command.CLI, app string, services []string, opt Options, call Call) error {
 	before, err := cli.API().App(ctx, app)
 	if err != nil {
 		return err
 	}
-	done, err := do(ctx)
-	if err != nil {
-		return err
-	}
 	all := api.Changes{Changes: []api.Change{}}
-	for _, c := range done {
-		all.Changes = append(all.Changes, c.changes.Changes...)
-		all.Notes = append(all.Notes, c.changes.Notes...)
-		all.Revision = max(all.Revision, c.changes.Revision)
+	for done, service := range services {
+		c, err := call(ctx, app, service)
+		if err != nil && done > 0 {
+			return fmt.Errorf("service %s, after %s: %w", service, output.Plural(done, "other"), err)
+		}
+		if err != nil {
+			return err
+		}
+		all.Changes = append(all.Changes, c.Changes...)
+		all.Notes = append(all.Notes, c.Notes...)
+		all.Revision = max(all.Revision, c.Revision)
 	}
 	cli.PrintNotes(all)
 	if opt.dryRun || len(all.Changes) == 0 {
@@ -67,23 +65,6 @@ func applyChange(ctx context.Context, cli *command.CLI, app string, opt Options,
 		}
 	}
 	return nil
-}
-
-// eachService calls do for each service. It stops at the first error, which names the service.
-// Earlier changes are not undone.
-func eachService(services []string, do func(string) (changed, error)) ([]changed, error) {
-	var out []changed
-	for _, s := range services {
-		c, err := do(s)
-		if err != nil && len(out) > 0 {
-			return out, fmt.Errorf("service %s, after %s: %w", s, output.Plural(len(out), "other"), err)
-		}
-		if err != nil {
-			return out, err
-		}
-		out = append(out, c)
-	}
-	return out, nil
 }
 
 // RestartCommand returns the command `holdfast restart`.
@@ -194,12 +175,7 @@ func ChangeInApp(ctx context.Context, cli *command.CLI, name string, services []
 		return errors.New("the app has no services")
 	}
 	services = slices.SortedStableFunc(slices.Values(services), func(x, y string) int { return slices.Index(all, x) - slices.Index(all, y) })
-	return applyChange(ctx, cli, name, opt, func(ctx context.Context) ([]changed, error) {
-		return eachService(services, func(s string) (changed, error) {
-			c, err := call(ctx, name, s)
-			return changed{s, c}, err
-		})
-	})
+	return applyChange(ctx, cli, name, services, opt, call)
 }
 
 // startOrder returns an app's service names, dependencies first.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/cli/output"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -22,12 +23,8 @@ func HistoryCommand(cli *command.CLI) *cobra.Command {
 			"  holdfast service history web      one service",
 		Args:              command.Args(0, 1),
 		ValidArgsFunction: cli.Complete(1, command.ServiceNames),
-		RunE: func(cmd *cobra.Command, given []string) error {
-			name, err := cli.AppName(cmd.Context())
-			if err != nil {
-				return err
-			}
-			releases, current, err := listReleases(cmd.Context(), cli, name, given)
+		RunE: cli.InApp(func(ctx context.Context, name string, given []string) error {
+			releases, current, err := listReleases(ctx, cli, name, given)
 			if err != nil {
 				return err
 			}
@@ -35,7 +32,7 @@ func HistoryCommand(cli *command.CLI) *cobra.Command {
 				return cli.PrintJSON(releases)
 			}
 			return historyTable(cli, releases, current).Write(cli.Stdout)
-		},
+		}),
 	}
 }
 
@@ -46,9 +43,7 @@ func listReleases(ctx context.Context, cli *command.CLI, app string, services []
 		return nil, nil, err
 	}
 	if len(services) == 0 {
-		for _, s := range v.Services {
-			services = append(services, s.Name)
-		}
+		services = command.NamesOf(v.Services, func(s api.ServiceView) string { return s.Name })
 	}
 	current := map[string]holdfast.Service{}
 	for _, s := range v.Services {
@@ -131,11 +126,8 @@ func rollback(ctx context.Context, cli *command.CLI, given []string, release int
 	} else if services, err = withHistory(ctx, cli, name); err != nil {
 		return err
 	}
-	return applyChange(ctx, cli, name, opt, func(ctx context.Context) ([]changed, error) {
-		return eachService(services, func(s string) (changed, error) {
-			c, err := cli.API().Rollback(ctx, name, s, release, opt.dryRun)
-			return changed{s, c}, err
-		})
+	return applyChange(ctx, cli, name, services, opt, func(ctx context.Context, app, service string) (api.Changes, error) {
+		return cli.API().Rollback(ctx, app, service, release, opt.dryRun)
 	})
 }
 

@@ -6,7 +6,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
-	"github.com/holdfast/holdfast/internal/cli/output"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -62,7 +61,7 @@ func rm(ctx context.Context, cli *command.CLI, services []string, stop bool) err
 	for i := range v.Services {
 		s := &v.Services[i]
 		known = append(known, s.Name)
-		runs[s.Name] = output.CountActive(s) > 0 || s.Mode == holdfast.Job && len(s.Triggers) > 0
+		runs[s.Name] = s.CountActive() > 0 || s.Mode == holdfast.Job && len(s.Triggers) > 0
 	}
 	chosen := services
 	if len(services) == 0 {
@@ -79,10 +78,5 @@ func rm(ctx context.Context, cli *command.CLI, services []string, stop bool) err
 			return holdfast.Errorf(holdfast.ErrConflict, "service %s is running: stop it first, or use --stop", s)
 		}
 	}
-	return applyChange(ctx, cli, v.Name, Options{}, func(ctx context.Context) ([]changed, error) {
-		return eachService(gone, func(s string) (changed, error) {
-			c, err := cli.API().RemoveService(ctx, v.Name, s, nil)
-			return changed{s, c}, err
-		})
-	})
+	return applyChange(ctx, cli, v.Name, gone, Options{}, new(GraceFlag).Bind(cli.API().RemoveService))
 }

@@ -78,15 +78,12 @@ func scale(ctx context.Context, cli *command.CLI, pairs []string, w WaitFlags) e
 	if err != nil {
 		return err
 	}
-	return applyChange(ctx, cli, name, Options{WaitFlags: w}, func(ctx context.Context) ([]changed, error) {
-		return eachService(slices.Sorted(maps.Keys(wanted)), func(s string) (changed, error) {
-			call := func() (api.Changes, error) { return cli.API().Scale(ctx, name, s, wanted[s]) }
-			if wanted[s] < 0 {
-				call = func() (api.Changes, error) { return cli.API().ScaleByLoad(ctx, name, s) }
-			}
-			c, err := call()
-			return changed{s, c}, err
-		})
+	services := slices.Sorted(maps.Keys(wanted))
+	return applyChange(ctx, cli, name, services, Options{WaitFlags: w}, func(ctx context.Context, app, service string) (api.Changes, error) {
+		if wanted[service] < 0 {
+			return cli.API().ScaleByLoad(ctx, app, service)
+		}
+		return cli.API().Scale(ctx, app, service, wanted[service])
 	})
 }
 

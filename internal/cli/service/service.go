@@ -11,10 +11,8 @@ import (
 
 // Command returns the command `holdfast service`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "service", Short: "Manage releases and rollouts, and measure services", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(
+	return command.Group("service", "Manage releases and rollouts, and measure services",
 		HistoryCommand(cli), RollbackCommand(cli), PromoteCommand(cli), PauseCommand(cli), ResumeCommand(cli), DisconnectCommand(cli),
 		bench.Command(cli),
 	)
-	return cmd
 }

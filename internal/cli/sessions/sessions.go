@@ -23,12 +23,10 @@ import (
 
 // Command returns the command `holdfast sessions`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "sessions", Short: "Inspect, move, export and import sessions", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(
+	return command.Group("sessions", "Inspect, move, export and import sessions",
 		listCommand(cli), topCommand(cli), inspectCommand(cli), moveCommand(cli), drainCommand(cli),
 		exportCommand(cli), importCommand(cli),
 	)
-	return cmd
 }
 
 const noSessions = "this node stores no sessions"
@@ -50,7 +48,7 @@ func listCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			names := map[string]string{"": "-"}
+			names := map[string]string{}
 			for _, n := range v.Nodes {
 				names[n.ID] = n.Name
 			}
@@ -61,7 +59,7 @@ func listCommand(cli *command.CLI) *cobra.Command {
 			t := output.NewTable("SERVICE", "KEYS", "BYTES", "LEADER", "NODES", "LAGGING", "SHARED WITH")
 			for _, s := range all {
 				t.AddRow(s.App+"/"+s.Service, fmt.Sprint(s.Keys), output.Size(s.Bytes), names[s.Leader], named(names, s.Voters), named(names, s.Lagging),
-					cmp.Or(strings.Join(s.Guests, ", "), "-"))
+					strings.Join(s.Guests, ", "))
 			}
 			return t.Write(cli.Stdout)
 		},
@@ -70,13 +68,7 @@ func listCommand(cli *command.CLI) *cobra.Command {
 
 // named lists nodes by their names.
 func named(names map[string]string, ids []string) string {
-	if len(ids) == 0 {
-		return "-"
-	}
-	var out []string
-	for _, id := range ids {
-		out = append(out, names[id])
-	}
+	out := command.NamesOf(ids, func(id string) string { return names[id] })
 	slices.Sort(out)
 	return strings.Join(out, ", ")
 }
@@ -92,13 +84,9 @@ func inspectCommand(cli *command.CLI) *cobra.Command {
 			"service's own Redis keys, in no order. With a session name, it also shows that session's state;\n" +
 			"--raw prints the state unchanged.",
 		Example: "  holdfast sessions inspect arena\n  holdfast sessions inspect arena lobby\n  holdfast sessions inspect arena lobby --raw | jq .",
-		RunE: func(cmd *cobra.Command, given []string) error {
-			name, err := cli.AppName(cmd.Context())
-			if err != nil {
-				return err
-			}
+		RunE: cli.InApp(func(ctx context.Context, name string, given []string) error {
 			if len(given) == 2 {
-				return inspectSession(cmd.Context(), cli, name, given[0], given[1], raw)
+				return inspectSession(ctx, cli, name, given[0], given[1], raw)
 			}
 			if raw {
 				return command.Usagef("--raw requires a session name")
@@ -106,7 +94,7 @@ func inspectCommand(cli *command.CLI) *cobra.Command {
 			if limit < 1 || limit > 10_000 {
 				return command.Usagef("--limit %d: want 1 to 10000", limit)
 			}
-			all, err := cli.API().ServiceSessions(cmd.Context(), name, given[0], replica, time.Time{}, limit)
+			all, err := cli.API().ServiceSessions(ctx, name, given[0], replica, time.Time{}, limit)
 			if err != nil {
 				return err
 			}
@@ -119,7 +107,7 @@ func inspectCommand(cli *command.CLI) *cobra.Command {
 				return nil
 			}
 			return sessionTable(cli, all).Write(cli.Stdout)
-		},
+		}),
 	}
 	cmd.Flags().StringVar(&replica, "replica", "", "only sessions owned by this replica")
 	cmd.Flags().IntVar(&limit, "limit", 1000, "maximum number of sessions")
@@ -185,21 +173,13 @@ func moveCommand(cli *command.CLI) *cobra.Command {
 			"first asked to save and release it. In-flight requests finish on the old owner, and resumable\n" +
 			"WebSockets stay open.",
 		Example: "  holdfast sessions move arena lobby\n  holdfast sessions move arena lobby --to arcade-arena-2-x7k2pq",
-		RunE: func(cmd *cobra.Command, given []string) error {
-			name, err := cli.AppName(cmd.Context())
+		RunE: cli.InApp(func(ctx context.Context, name string, given []string) error {
+			s, err := cli.API().MoveSession(ctx, name, given[0], given[1], to)
 			if err != nil {
 				return err
 			}
-			s, err := cli.API().MoveSession(cmd.Context(), name, given[0], given[1], to)
-			if err != nil {
-				return err
-			}
-			if cli.JSON {
-				return cli.PrintJSON(s)
-			}
-			cli.Printf("%s is owned by %s, in epoch %d\n", output.Printable(s.Name), cmp.Or(s.Owner, "nobody"), s.Epoch)
-			return nil
-		},
+			return cli.PrintResult(s, "%s is owned by %s, in epoch %d\n", output.Printable(s.Name), cmp.Or(s.Owner, "nobody"), s.Epoch)
+		}),
 	}
 	cmd.Flags().StringVar(&to, "to", "", "new owner (default: the replica with the fewest sessions)")
 	return cmd
@@ -245,12 +225,8 @@ func exportCommand(cli *command.CLI) *cobra.Command {
 			"Redis. Each session is internally consistent. FILE - or none is standard output. Protect the output:\n" +
 			"it contains session secrets.",
 		Example: "  holdfast sessions export cart carts.ndjson",
-		RunE: func(cmd *cobra.Command, given []string) error {
-			name, err := cli.AppName(cmd.Context())
-			if err != nil {
-				return err
-			}
-			dump, err := cli.API().ExportSessions(cmd.Context(), name, given[0])
+		RunE: cli.InApp(func(ctx context.Context, name string, given []string) error {
+			dump, err := cli.API().ExportSessions(ctx, name, given[0])
 			if err != nil {
 				return err
 			}
@@ -268,7 +244,7 @@ func exportCommand(cli *command.CLI) *cobra.Command {
 				feed.CloseWithError(err)
 			}()
 			return command.WriteFileAtomic(given[1], check)
-		},
+		}),
 	}
 }
 
@@ -299,11 +275,7 @@ func importCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(done)
-			}
-			cli.Printf("imported %d sessions; %d already existed, %d had expired\n", done.Read-done.Existing-done.Expired, done.Existing, done.Expired)
-			return nil
+			return cli.PrintResult(done, "imported %d sessions; %d already existed, %d had expired\n", done.Read-done.Existing-done.Expired, done.Existing, done.Expired)
 		},
 	}
 	cmd.Flags().BoolVar(&replace, "replace", false, "overwrite existing sessions")

@@ -31,11 +31,7 @@ func createCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(made)
-			}
-			cli.Printf("%s\n", made.Name)
-			return nil
+			return cli.PrintResult(made, "%s\n", made.Name)
 		},
 	}
 	f := cmd.Flags()
@@ -70,11 +66,7 @@ func importCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(v)
-			}
-			cli.Printf("imported %s, %s\n", v.Name, output.Size(v.SizeBytes))
-			return nil
+			return cli.PrintResult(v, "imported %s, %s\n", v.Name, output.Size(v.SizeBytes))
 		},
 	}
 }

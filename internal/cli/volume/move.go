@@ -52,9 +52,7 @@ func moveCommand(cli *command.CLI) *cobra.Command {
 	f.BoolVar(&cancel, "cancel", false, "end the volume's move, and leave it where it is")
 	f.BoolVarP(&detach, "detach", "d", false, "start the move without waiting for it")
 	f.BoolVar(&dryRun, "dry-run", false, "print the planned changes without applying them")
-	if err := cmd.RegisterFlagCompletionFunc("to", cli.Complete(-1, command.NodeNames)); err != nil {
-		panic(err) // there is no such flag
-	}
+	_ = cmd.RegisterFlagCompletionFunc("to", cli.Complete(-1, command.NodeNames)) // the flag exists
 	return cmd
 }
 

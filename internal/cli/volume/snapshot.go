@@ -75,11 +75,7 @@ func restoreCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if cli.JSON {
-				return cli.PrintJSON(s)
-			}
-			cli.Printf("restored %s@%s\n", s.Volume, s.ID)
-			return nil
+			return cli.PrintResult(s, "restored %s@%s\n", s.Volume, s.ID)
 		},
 	}
 }

@@ -17,39 +17,20 @@ import (
 
 // Command returns the command `holdfast volume`, with its subcommands.
 func Command(cli *command.CLI) *cobra.Command {
-	cmd := &cobra.Command{Use: "volume", Short: "Manage volumes and their snapshots", Args: cobra.ArbitraryArgs, RunE: command.Unknown}
-	cmd.AddCommand(
+	return command.Group("volume", "Manage volumes and their snapshots",
 		listCommand(cli), moveCommand(cli), recoverCommand(cli), snapshotCommand(cli), snapshotsCommand(cli), restoreCommand(cli), exportCommand(cli), importCommand(cli), createCommand(cli),
-		&cobra.Command{
-			Use: "inspect VOLUME...", Short: "Print details of volumes as JSON",
-			Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.VolumeNames),
-			RunE: func(cmd *cobra.Command, names []string) error {
-				var out []api.VolumeInfo
-				for _, n := range names {
-					v, err := cli.API().Volume(cmd.Context(), n)
-					if err != nil {
-						return err
-					}
-					out = append(out, v)
-				}
-				return cli.PrintJSON(out)
-			},
-		},
-		&cobra.Command{
-			Use: "rm VOLUME[@SNAPSHOT]...", Aliases: []string{"remove"}, Short: "Delete unused volumes and their data, or snapshots",
-			Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.SnapshotNames),
-			RunE: func(cmd *cobra.Command, names []string) error {
-				return cli.RemoveEach(names, func(n string) error {
-					if volume, snapshot, ok := strings.Cut(n, "@"); ok {
-						return cli.API().RemoveSnapshot(cmd.Context(), volume, snapshot)
-					}
-					return cli.API().RemoveVolume(cmd.Context(), n)
-				})
-			},
-		},
+		command.Inspect(cli, "VOLUME", "Print details of volumes as JSON", command.VolumeNames, (*api.Client).Volume),
+		command.Remove(cli, "VOLUME[@SNAPSHOT]", "Delete unused volumes and their data, or snapshots", command.SnapshotNames, remove),
 		pruneCommand(cli),
 	)
-	return cmd
+}
+
+// remove deletes a volume, or VOLUME@SNAPSHOT.
+func remove(c *api.Client, ctx context.Context, name string) error {
+	if volume, snapshot, ok := strings.Cut(name, "@"); ok {
+		return c.RemoveSnapshot(ctx, volume, snapshot)
+	}
+	return c.RemoveVolume(ctx, name)
 }
 
 func listCommand(cli *command.CLI) *cobra.Command {
@@ -78,24 +59,20 @@ func ComposeListCommand(cli *command.CLI) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "volumes [SERVICE...]", Short: "List the app's volumes, or those that services use",
 		Args: command.Args(0, -1), ValidArgsFunction: cli.Complete(-1, command.ServiceNames),
-		RunE: func(cmd *cobra.Command, services []string) error {
-			name, err := cli.AppName(cmd.Context())
-			if err != nil {
-				return err
-			}
-			volumes, err := volumesOf(cmd.Context(), cli, name, services)
+		RunE: cli.InApp(func(ctx context.Context, name string, services []string) error {
+			volumes, err := volumesOf(ctx, cli, name, services)
 			switch {
 			case err != nil:
 				return err
 			case !f.IsCustom():
-				return listVolumes(cmd.Context(), cli, volumes, quiet)
+				return listVolumes(ctx, cli, volumes, quiet)
 			}
 			var rows []volumeRow
 			for _, v := range volumes {
 				rows = append(rows, volumeRow{cmp.Or(v.Driver, "local"), v.Path, v.Name, "local"})
 			}
 			return command.PrintRows(cli, f, false, rows)
-		},
+		}),
 	}
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	f.Register(cmd)
@@ -267,8 +244,6 @@ func recoverCommand(cli *command.CLI) *cobra.Command {
 	f.StringVar(&r.On, "on", "", "node to recover on (default: the one with the newest copy)")
 	f.BoolVar(&r.Empty, "empty", false, "start with an empty volume when there is no copy; needs --on")
 	f.BoolVar(&dryRun, "dry-run", false, "print the planned changes and the data loss without applying them")
-	if err := cmd.RegisterFlagCompletionFunc("on", cli.Complete(-1, command.NodeNames)); err != nil {
-		panic(err) // there is no such flag
-	}
+	_ = cmd.RegisterFlagCompletionFunc("on", cli.Complete(-1, command.NodeNames)) // the flag exists
 	return cmd
 }
