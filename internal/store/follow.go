@@ -24,7 +24,7 @@ func (f *follower) load(ctx context.Context) error {
 	f.state.clear()
 	f.apply(entries)
 	f.state.revision, f.state.changes = revision, nil
-	f.publish()
+	f.store.publish(f.state.snapshot())
 	return nil
 }
 
@@ -33,19 +33,6 @@ func (f *follower) apply(entries []Entry) {
 		if err := f.state.apply(e); err != nil {
 			f.store.log.Error("skip unreadable entry", slog.Any("err", err))
 		}
-	}
-}
-
-func (f *follower) publish() {
-	snap := f.state.snapshot()
-	f.store.mu.Lock()
-	first := f.store.snap == nil
-	if first {
-		f.store.snap = snap
-	}
-	f.store.mu.Unlock()
-	if !first {
-		f.store.publish(snap)
 	}
 }
 
@@ -80,7 +67,7 @@ func (f *follower) watch(ctx context.Context) (delivered bool) {
 		delivered = true
 		f.take(batch)
 		f.takeWaiting(batches)
-		f.publish()
+		f.store.publish(f.state.snapshot())
 	}
 	return delivered
 }

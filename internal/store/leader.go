@@ -49,15 +49,11 @@ func (s *Store) Campaign(ctx context.Context, election, holder string, ttl time.
 // leadership follows something else, such as the engine's own leader. The next Claim ends the
 // leadership, and fenced transactions fail from then on.
 func (s *Store) Claim(ctx context.Context, election, holder string) (*Leadership, error) {
-	value, err := json.Marshal(leader{Election: election, Holder: holder})
-	if err != nil {
-		return nil, fmt.Errorf("encode leader: %w", err)
-	}
-	l := &Leadership{key: root + leaderKind + "/" + election, election: election}
 	for snap := s.Snapshot(); ; {
-		l.revision, err = s.kv.Commit(ctx, []Condition{{Key: l.key, Revision: revisionOf(snap, leaderKind, election)}}, []Op{{Key: l.key, Value: value}})
+		l, err := s.putLeader(ctx, snap, election, holder, 0)
 		if err == nil {
-			break
+			l.lease = s.held(l)
+			return l, nil
 		}
 		if !errors.Is(err, holdfast.ErrConflict) {
 			return nil, fmt.Errorf("claim %s: %w", election, err)
@@ -66,11 +62,20 @@ func (s *Store) Claim(ctx context.Context, election, holder string) (*Leadership
 			return nil, err
 		}
 	}
-	if _, err := s.Wait(ctx, l.revision-1); err != nil {
-		return nil, fmt.Errorf("claim %s: %w", election, err)
+}
+
+// putLeader replaces the leader record that snap has, and waits until the store's snapshot shows the new one. lease may be 0.
+func (s *Store) putLeader(ctx context.Context, snap *Snapshot, election, holder string, lease int64) (*Leadership, error) {
+	l := &Leadership{key: root + leaderKind + "/" + election, election: election}
+	value, err := json.Marshal(leader{Election: election, Holder: holder})
+	if err != nil {
+		return nil, fmt.Errorf("encode leader: %w", err)
 	}
-	l.lease = s.held(l)
-	return l, nil
+	l.revision, err = s.kv.Commit(ctx, []Condition{{Key: l.key, Revision: revisionOf(snap, leaderKind, election)}}, []Op{{Key: l.key, Value: value, Lease: lease}})
+	if err == nil {
+		_, err = s.Wait(ctx, l.revision-1)
+	}
+	return l, err
 }
 
 // held returns the Lease for a claimed leadership. It is lost when the leader record changes.
@@ -114,27 +119,20 @@ func (s *Store) take(ctx context.Context, snap *Snapshot, election, holder strin
 	if err != nil {
 		return nil, fmt.Errorf("campaign for %s: %w", election, err)
 	}
-	value, err := json.Marshal(leader{Election: election, Holder: holder})
+	l, err := s.putLeader(ctx, snap, election, holder, lease.ID())
 	if err != nil {
-		return nil, fmt.Errorf("encode leader: %w", err)
-	}
-	l := &Leadership{key: root + leaderKind + "/" + election, election: election, lease: lease}
-	l.revision, err = s.kv.Commit(ctx, []Condition{{Key: l.key, Revision: revisionOf(snap, leaderKind, election)}}, []Op{{Key: l.key, Value: value, Lease: lease.ID()}})
-	if err == nil {
-		_, err = s.Wait(ctx, l.revision-1)
-	}
-	if err != nil {
-		l.abandon(ctx)
+		abandon(ctx, lease)
 		return nil, fmt.Errorf("campaign for %s: %w", election, err)
 	}
+	l.lease = lease
 	return l, nil
 }
 
 // abandon revokes the lease, even if ctx is done.
-func (l *Leadership) abandon(ctx context.Context) {
+func abandon(ctx context.Context, lease Lease) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	_ = l.lease.Revoke(ctx) // otherwise it expires
+	_ = lease.Revoke(ctx) // otherwise it expires
 }
 
 // Lost is closed when another process may be the leader.
