@@ -55,7 +55,7 @@ setup-db: setup-test build $(if $(CONDA_$(ENGINE)),/opt/holdfast-$(ENGINE))
 games: setup-test build ## move and fail over a Minetest world of 1 GiB, and measure allocations and UDP latency; RUN=REGEXP selects tests
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -parallel 1 -games -world 1024 -run '$(or $(RUN),TestGames|TestAVolumeMoves)'
 
-vms: setup-test build ## run nginx and PostgreSQL as virtual machines, break them, and run holdfast bench isolation; RUN=REGEXP selects tests
+vms: setup-test build ## run nginx and PostgreSQL as virtual machines, break them, and run holdfast service bench isolation; RUN=REGEXP selects tests
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -parallel 1 -vms -run '$(or $(RUN),TestVM)'
 
 vm-contract: setup-test ## run the runtime's contract suite on virtual machines; takes half an hour without KVM

@@ -4,7 +4,7 @@
 #   holdfast up -f examples/rollout/compose.yaml
 #   VERSION=2 holdfast up -f examples/rollout/compose.yaml       # curl localhost:18014 keeps working
 #   READY_AFTER=1h holdfast up -f examples/rollout/compose.yaml  # never ready: rolled back after its deadline
-#   holdfast history -p rollout web
+#   holdfast service history -p rollout web
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: rollout
 services:

@@ -47,7 +47,7 @@ func ChooseNode(nodes []api.NodeView, name string) (holdfast.Node, error) {
 	if name != "" {
 		name = " named " + name
 	}
-	return holdfast.Node{}, holdfast.Errorf(holdfast.ErrUnsupported, "no available node%s can run virtual machines: run `holdfast vm setup` on the node", name)
+	return holdfast.Node{}, holdfast.Errorf(holdfast.ErrUnsupported, "no available node%s can run virtual machines: run `holdfast node vm setup` on the node", name)
 }
 
 // Isolation measures a service of d on node. The other services of d are its dependencies, and all images must be in the
@@ -113,7 +113,7 @@ func remove(ctx context.Context, c *api.Client, app string, progress Progress) e
 	}
 	done(err)
 	if err != nil {
-		return fmt.Errorf("remove app %s: %w; try again with `holdfast bench isolation --clean`", app, err)
+		return fmt.Errorf("remove app %s: %w; try again with `holdfast service bench isolation --clean`", app, err)
 	}
 	return nil
 }

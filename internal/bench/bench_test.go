@@ -95,7 +95,7 @@ func TestChooseNode(t *testing.T) {
 	}
 	for name, want := range map[string]string{"": "fast", "slow": "slow", "plain": "", "drained": ""} {
 		n, err := ChooseNode(nodes, name)
-		if n.Name != want || want == "" && !strings.Contains(err.Error(), "holdfast vm setup") {
+		if n.Name != want || want == "" && !strings.Contains(err.Error(), "holdfast node vm setup") {
 			t.Errorf("%q: got %q, %v; want %q", name, n.Name, err, want)
 		}
 	}

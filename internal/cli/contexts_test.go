@@ -175,7 +175,7 @@ func TestMistakesWithContexts(t *testing.T) {
 		{"context rm prd", 3, `no context "prd": did you mean prod?`},
 		{"ps --context prd", 3, `no context "prd": did you mean prod?`},
 		{"ps --context ../x", 2, `context "../x": want letters, digits and . _ @ -, at most 63, and not "local"`},
-		{"trust --print --context prod", 2, `trust acts on this machine only: it cannot be used with --context or --node`},
+		{"trust --print --context prod", 2, `route trust acts on this machine only: it cannot be used with --context or --node`},
 		{"audit --since yesterday", 2, `--since yesterday: want a duration like 10m or a time like 2026-01-02T15:04:05Z`},
 		{"audit --tail few", 2, `--tail few: want a number of entries, or all`},
 	} {

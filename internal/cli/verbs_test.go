@@ -58,7 +58,7 @@ func TestPauseAndResume(t *testing.T) {
 	if out := r.ok("pause", "web"); out != "pause the rollout of release 2 of service web\n" {
 		t.Errorf("pause printed %q", out)
 	}
-	if out := r.ok("ps"); !strings.HasSuffix(out, "\nweb: the rollout of release 2 is paused (holdfast resume web)\n") {
+	if out := r.ok("ps"); !strings.HasSuffix(out, "\nweb: the rollout of release 2 is paused (holdfast service resume web)\n") {
 		t.Errorf("ps does not tell:\n%s", out)
 	}
 	if out := r.ok("pause", "web"); out != "Nothing to change.\n" {

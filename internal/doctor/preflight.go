@@ -157,7 +157,7 @@ func checkAppArmor(context.Context, Config) api.Check {
 func checkFirewall(context.Context, Config) api.Check {
 	c := api.Check{What: "firewall", Found: "nftables is available", Severe: true}
 	if err := network.Probe(); err != nil {
-		c.Found, c.Advice = err.Error(), "modprobe nf_tables; run holdfast doctor as root"
+		c.Found, c.Advice = err.Error(), "modprobe nf_tables; run holdfast node doctor as root"
 	}
 	return c
 }
@@ -285,13 +285,13 @@ func checkVMs(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "virtual machines"}
 	switch s, err := vm.DirIn(cfg.DataDir).Check(); {
 	case errors.Is(err, vm.ErrNotSetUp):
-		c.Found = "not set up: for isolation: vm, holdfast vm setup installs " + strings.Join(append(shim.MissingPackages(), "a guest kernel"), ", ")
+		c.Found = "not set up: for isolation: vm, holdfast node vm setup installs " + strings.Join(append(shim.MissingPackages(), "a guest kernel"), ", ")
 	case errors.Is(err, os.ErrPermission):
 		c.Found = "unknown: only root can check"
 	case err != nil:
-		c.Found, c.Advice = err.Error(), "run holdfast vm setup"
+		c.Found, c.Advice = err.Error(), "run holdfast node vm setup"
 	case s.Accelerator == holdfast.Emulation:
-		c.Found, c.Advice = "emulated, with Linux "+s.Kernel, "emulation is not a security boundary: enable KVM and run holdfast vm setup"
+		c.Found, c.Advice = "emulated, with Linux "+s.Kernel, "emulation is not a security boundary: enable KVM and run holdfast node vm setup"
 	default:
 		c.Found = "KVM, with Linux " + s.Kernel
 	}

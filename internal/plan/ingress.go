@@ -81,7 +81,7 @@ func RemoveFloatingIP(snap *store.Snapshot, addr netip.Addr) (*holdfast.Ingress,
 	in := *snap.Ingress()
 	i := slices.IndexFunc(in.FloatingIPs, func(ip holdfast.FloatingIP) bool { return ip.Address == addr })
 	if i < 0 {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "%s is not a floating IP; `holdfast ingress` lists them", addr)
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "%s is not a floating IP; `holdfast cluster ingress` lists them", addr)
 	}
 	in.FloatingIPs = slices.Delete(slices.Clone(in.FloatingIPs), i, i+1)
 	return &in, nil

@@ -45,9 +45,9 @@ func checkVM(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec) 
 	capable, allowed := allowedNodes(snap, spec), allowedNodes(snap, asContainer(spec))
 	switch {
 	case len(capable) == 0 && len(spec.Placement.Constraints) > 0:
-		return refuse("no node that meets its placement constraints can run virtual machines: run holdfast vm setup on one")
+		return refuse("no node that meets its placement constraints can run virtual machines: run holdfast node vm setup on one")
 	case len(capable) == 0:
-		return refuse("no node can run virtual machines: run holdfast vm setup on a node")
+		return refuse("no node can run virtual machines: run holdfast node vm setup on a node")
 	}
 	svc, deployed := snap.Services.Get(store.ServiceKey(d.Name, spec.Name))
 	if !deployed || spec.Mode != holdfast.Global && !spec.LocalData(d.Volumes).OnOneNode(svc) {
@@ -57,9 +57,9 @@ func checkVM(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec) 
 		switch {
 		case r.st.State.Ended() || slices.Contains(capable, r.Node) || !slices.Contains(allowed, r.Node):
 		case spec.Mode == holdfast.Global:
-			return refuse("its node %s cannot run virtual machines: run holdfast vm setup there, or exclude it with a placement constraint", snap.NodeName(r.Node))
+			return refuse("its node %s cannot run virtual machines: run holdfast node vm setup there, or exclude it with a placement constraint", snap.NodeName(r.Node))
 		case NeedsNode(snap, r.Replica):
-			return refuse("its data is on node %s, which cannot run virtual machines: run holdfast vm setup there, or move the data first", snap.NodeName(r.Node))
+			return refuse("its data is on node %s, which cannot run virtual machines: run holdfast node vm setup there, or move the data first", snap.NodeName(r.Node))
 		}
 	}
 	return nil

@@ -334,7 +334,7 @@ func (p *planner) awaitUsers(m *holdfast.Move, users []*replica) (waits string) 
 		if p.isJob(r) {
 			waits = "job " + r.Service + " to finish"
 		} else if w != nil && p.snap.Clients(r.ID) > 0 && w.awaitClients(r, "its volume moves") {
-			waits = "the clients of " + r.Service + " to leave (holdfast disconnect " + r.Service + " ends the wait)"
+			waits = "the clients of " + r.Service + " to leave (holdfast service disconnect " + r.Service + " ends the wait)"
 		} else if w != nil && m.Kind != holdfast.MoveFiles && !w.drainDeadline(r).IsZero() && !p.due(m.Started.Add(lateClientDrain)) {
 			waits = "the clients of " + r.Service + " to be counted" // it may have had nothing to copy
 		}

@@ -80,7 +80,7 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 	}
 	for _, ip := range snap.Ingress().FloatingIPs {
 		if m.Kind == backupKind {
-			lines = append(lines, fmt.Sprintf("Floating IP %s is not restored: run `holdfast ingress add-ip` once the original cluster is off.", ip.Address))
+			lines = append(lines, fmt.Sprintf("Floating IP %s is not restored: run `holdfast cluster ingress add-ip` once the original cluster is off.", ip.Address))
 		}
 	}
 	for key, space := range snap.Keyspaces.All("") {

@@ -111,7 +111,7 @@ func (s *Server) addWebhook(ctx context.Context, in *addWebhookInput) (api.Webho
 	auditFrom(ctx).setObject(w.Name)
 	return viewWebhook(w), s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if _, taken := snap.Webhooks.Get(w.Name); taken {
-			return holdfast.Errorf(holdfast.ErrConflict, "webhook %s already exists: run `holdfast alerts webhook rm %s` first", w.Name, w.Name)
+			return holdfast.Errorf(holdfast.ErrConflict, "webhook %s already exists: run `holdfast cluster alerts webhook rm %s` first", w.Name, w.Name)
 		}
 		if snap.Webhooks.Len() >= maxWebhooks {
 			return holdfast.Errorf(holdfast.ErrConflict, "a cluster can have at most %d webhooks", maxWebhooks)
@@ -119,7 +119,7 @@ func (s *Server) addWebhook(ctx context.Context, in *addWebhookInput) (api.Webho
 		if self, ok := snap.Nodes.Get(s.cfg.Info().Node); ok {
 			for id, n := range snap.Nodes.All("") { // a member that predates webhooks would pass the URL to workers
 				if snap.NodeStatus(id).Role == holdfast.RoleMember && !snap.Removed(id) && n.Version != self.Version {
-					return holdfast.Errorf(holdfast.ErrConflict, "member %s runs another version: finish `holdfast upgrade` first", n.Name)
+					return holdfast.Errorf(holdfast.ErrConflict, "member %s runs another version: finish `holdfast cluster upgrade` first", n.Name)
 				}
 			}
 		}
@@ -134,7 +134,7 @@ func (s *Server) findWebhook(ctx context.Context, snap *store.Snapshot, name str
 	}
 	w, ok := snap.Webhooks.Get(name)
 	if !ok {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "no webhook has that name; `holdfast alerts webhook ls` lists them")
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "no webhook has that name; `holdfast cluster alerts webhook ls` lists them")
 	}
 	auditFrom(ctx).setObject(name)
 	return w, nil

@@ -121,9 +121,9 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 	case s.Stopped && s.CountActive() == 0:
 		return api.VerdictReached, "" // its rollout continues when it is started
 	case s.Paused:
-		return api.VerdictReached, "paused: holdfast resume " + s.Name + " continues the rollout"
+		return api.VerdictReached, "paused: holdfast service resume " + s.Name + " continues the rollout"
 	case s.Rollout.Canary != nil && s.Rollout.Phase == holdfast.Rolling && s.Updated > 0:
-		return api.VerdictReached, "running as a canary: finish with holdfast promote or rollback " + s.Name
+		return api.VerdictReached, "running as a canary: finish with holdfast service promote or rollback " + s.Name
 	case s.Backoff.Lost && (changed || g.scaled[s.Name]):
 		return api.VerdictFailed, s.Backoff.Reason
 	case g.scaled[s.Name] && !g.halted[s.Name] && s.Rollout.Phase == holdfast.Halted:

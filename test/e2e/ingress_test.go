@@ -98,7 +98,7 @@ func TestIngress(t *testing.T) {
 		n.Output("ip", "addr", "add", fmt.Sprintf("fd77::%d/64", i+1), "dev", "eth0", "nodad")
 	}
 	a := deploy(t, nodes[0], strings.Replace(serverApp(t, 3, "VERSION=one", ""), "replicas: 3", "mode: global", 1))
-	if r := a.Try(a.dir, "up"); !strings.Contains(r.Err, "remedy: holdfast ingress add-ip") {
+	if r := a.Try(a.dir, "up"); !strings.Contains(r.Err, "remedy: holdfast cluster ingress add-ip") {
 		t.Errorf("up names no single point of failure: %s", r.Err)
 	}
 	if r := a.Try(a.dir, "ingress", "add-ip", client.Address().String()); r.Code == 0 || !strings.Contains(r.Err, "in use by 02:00:") {

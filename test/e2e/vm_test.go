@@ -70,7 +70,7 @@ func TestVMIsARollingUpdate(t *testing.T) {
 	bootID := func() string { return a.run("exec", "web", "cat", "/proc/sys/kernel/random/boot_id") }
 	node := bootID()
 	a.write(nginxApp(t, "vm"))
-	if r := a.Try(a.dir, "up"); r.Code == 0 || !strings.Contains(r.Err, "holdfast vm setup") {
+	if r := a.Try(a.dir, "up"); r.Code == 0 || !strings.Contains(r.Err, "holdfast node vm setup") {
 		t.Fatalf("up before the setup: %+v", r)
 	}
 	withVMs(t, a.Node)

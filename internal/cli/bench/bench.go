@@ -41,8 +41,8 @@ func isolationCommand(cli *command.CLI) *cobra.Command {
 		Short: "Compare a service in containers and in virtual machines",
 		Long: "Runs a service of the Compose file, or nginx:1.28, in containers and in virtual machines, in turns on\n" +
 			"one node. It reports memory, disk use, the replicas that fit a memory budget, and the times to start,\n" +
-			"scale, update and roll back. For HTTP it adds throughput and latency. The node needs `holdfast vm\n" +
-			"setup`. Under emulation, times overstate the cost of a VM, and no speed ratio is given.\n\n" +
+			"scale, update and roll back. For HTTP it adds throughput and latency. The node needs\n" +
+			"`holdfast node vm setup`. Under emulation, times overstate the cost of a VM, and no speed ratio is given.\n\n" +
 			"It copies the service and its dependencies to a scratch app with empty volumes, read-only bind mounts,\n" +
 			"an internal network, and no published ports or routes. The running app is not changed, but shares the\n" +
 			"node's CPU and memory. The scratch app is removed at the end and after ctrl-c. A run first removes the\n" +

@@ -77,7 +77,7 @@ func webhookAddCommand(cli *command.CLI) *cobra.Command {
 				return fmt.Errorf("read the URL: %w", err)
 			}
 			if r.URL = strings.TrimSpace(r.URL); r.URL == "" {
-				return command.Usagef("standard input has no URL: holdfast alerts webhook add %s < FILE", r.Name)
+				return command.Usagef("standard input has no URL: holdfast cluster alerts webhook add %s < FILE", r.Name)
 			}
 			w, err := cli.API().AddWebhook(cmd.Context(), r)
 			if err != nil {
@@ -87,7 +87,7 @@ func webhookAddCommand(cli *command.CLI) *cobra.Command {
 				return cli.PrintJSON(w)
 			}
 			cli.Printf("webhook %s posts to %s\n", w.Name, w.Host)
-			cli.Note("send a test message: holdfast alerts webhook test %s", w.Name)
+			cli.Note("send a test message: holdfast cluster alerts webhook test %s", w.Name)
 			return nil
 		},
 	}

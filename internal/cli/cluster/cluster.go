@@ -64,7 +64,7 @@ func statusCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show members, leader, quorum and fault tolerance", Args: command.Args(0, 0),
 		Long: "Exits with a non-zero code when the responding node has no quorum. To fail on a dead node too, use\n" +
-			"`holdfast alerts --fail-on critical`.",
+			"`holdfast cluster alerts --fail-on critical`.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v, err := cli.API().Cluster(cmd.Context())
 			if err != nil {

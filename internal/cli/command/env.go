@@ -67,7 +67,7 @@ type Spawned struct {
 	Done <-chan error // receives the result when the process exits
 }
 
-// VMOptions are the options of holdfast vm setup.
+// VMOptions are the options of holdfast node vm setup.
 type VMOptions struct {
 	DataDir  string
 	Emulate  bool

@@ -116,7 +116,7 @@ var composeAlternatives = map[string]string{
 	"commit":  "changes to a container are lost with the next release: put them in the Dockerfile",
 	"export":  "holdfast cp SERVICE:/ - writes a replica's files as a tar",
 	"publish": "share the Compose file through Git or similar",
-	"unpause": "use holdfast resume for a rollout, or holdfast kill --signal CONT for a process",
+	"unpause": "use holdfast service resume for a rollout, or holdfast kill --signal CONT for a process",
 }
 
 // Shortcut annotates a hidden top-level command that is also a subcommand of a noun. Unknown suggests it for a misspelling.

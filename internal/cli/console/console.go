@@ -126,7 +126,7 @@ func checkOverview(ctx context.Context, cli *command.CLI) (err error) {
 		break
 	}
 	if errors.Is(err, holdfast.ErrNotFound) {
-		return holdfast.Errorf(holdfast.ErrUnsupported, "the agent is too old for the console: run holdfast upgrade")
+		return holdfast.Errorf(holdfast.ErrUnsupported, "the agent is too old for the console: run holdfast cluster upgrade")
 	}
 	return err
 }

@@ -233,7 +233,7 @@ func awaitIngress(ctx context.Context, cli *command.CLI, settle time.Duration, s
 			return holdfast.Errorf(holdfast.ErrConflict, "the change is saved, and the nodes keep trying to apply it: %s", slices.Concat(s.failed, s.pending)[0])
 		}
 		if err := pause.For(ctx, step); err != nil {
-			return fmt.Errorf("%w: the change is saved; see holdfast ingress", err)
+			return fmt.Errorf("%w: the change is saved; see holdfast cluster ingress", err)
 		}
 	}
 }

@@ -37,7 +37,7 @@ groups:
         expr: max without (instance, job, role) (holdfast_alert{name!="NodeDead"})
         for: 15s
         annotations:
-          summary: "{{ $labels.name }} is firing. Run `holdfast alerts` for details."
+          summary: "{{ $labels.name }} is firing. Run `holdfast cluster alerts` for details."
 
       - alert: HoldfastReplicasMissing
         expr: max by (cluster, app, service) (holdfast_service_desired_replicas - holdfast_service_ready_replicas) > 0

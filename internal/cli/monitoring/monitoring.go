@@ -1,4 +1,4 @@
-// Package monitoring has the files that `holdfast metrics setup` writes for Prometheus and Grafana.
+// Package monitoring has the files that `holdfast cluster metrics setup` writes for Prometheus and Grafana.
 package monitoring
 
 import (

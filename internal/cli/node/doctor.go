@@ -23,7 +23,7 @@ func DoctorCommand(cli *command.CLI) *cobra.Command {
 			"changes nothing. Exits with a non-zero code when containers cannot run here or the node has no\n" +
 			"quorum.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := cli.RequireLocal("doctor"); err != nil {
+			if err := cli.RequireLocal("node doctor"); err != nil {
 				return err
 			}
 			local := api.Dial(cli.SocketPath())

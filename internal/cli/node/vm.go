@@ -35,7 +35,7 @@ func VMCommand(cli *command.CLI) *cobra.Command {
 }
 
 func setUpVMs(ctx context.Context, cli *command.CLI, opt command.VMOptions) error {
-	if err := cli.RequireLocal("vm setup"); err != nil {
+	if err := cli.RequireLocal("node vm setup"); err != nil {
 		return err
 	}
 	local := api.Dial(cli.SocketPath())

@@ -216,7 +216,7 @@ func replicaFact(s *api.ServiceView, r api.ReplicaView) string {
 		return text + " after " + Duration(r.Status.ReadyAt.Sub(r.Created))
 	}
 	if r.WaitsForClients() {
-		return text + ": waiting for its clients to leave (holdfast disconnect " + s.Name + " ends the wait)"
+		return text + ": waiting for its clients to leave (holdfast service disconnect " + s.Name + " ends the wait)"
 	}
 	if r.InFlight > 0 {
 		return text // the number of requests in flight changes too often for a log

@@ -117,7 +117,7 @@ func DrainNotes(now time.Time, services []api.ServiceView) (notes []string) {
 			}
 		}
 		if replicas > 0 {
-			notes = append(notes, fmt.Sprintf("%[1]s: waiting up to %[2]s for %[3]s to leave %[4]s (holdfast disconnect %[1]s ends the wait)",
+			notes = append(notes, fmt.Sprintf("%[1]s: waiting up to %[2]s for %[3]s to leave %[4]s (holdfast service disconnect %[1]s ends the wait)",
 				s.Name, Duration(until.Sub(now)), Plural(clients, "client"), Plural(replicas, "replica")))
 		}
 	}

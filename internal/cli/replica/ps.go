@@ -118,9 +118,9 @@ func psNotes(now time.Time, views []api.AppView) []string {
 			}
 			switch {
 			case s.Paused:
-				out = append(out, fmt.Sprintf("%s: the rollout of release %d is paused (holdfast resume %s)", s.Name, s.Rollout.To, s.Name))
+				out = append(out, fmt.Sprintf("%s: the rollout of release %d is paused (holdfast service resume %s)", s.Name, s.Rollout.To, s.Name))
 			case s.Rollout.Canary != nil && s.Rollout.Phase == holdfast.Rolling:
-				out = append(out, fmt.Sprintf("%s: release %d serves as a canary (holdfast promote %s, or rollback)", s.Name, s.Rollout.To, s.Name))
+				out = append(out, fmt.Sprintf("%s: release %d serves as a canary (holdfast service promote %s, or rollback)", s.Name, s.Rollout.To, s.Name))
 			case s.Rollout.Phase == holdfast.RolledBack || s.Rollout.Phase == holdfast.Halted || s.Rollout.Phase == holdfast.RollingBack:
 				out = append(out, fmt.Sprintf("%s: %s: %s", s.Name, s.Rollout.Phase, s.Rollout.Reason))
 			}

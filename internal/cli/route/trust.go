@@ -38,7 +38,7 @@ func TrustCommand(cli *command.CLI) *cobra.Command {
 		Example: "  holdfast route trust                        needs root\n  holdfast route trust --print > root.pem",
 		Args:    command.Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := cli.RequireLocal("trust"); err != nil {
+			if err := cli.RequireLocal("route trust"); err != nil {
 				return err
 			}
 			root, err := localRoot(cmd.Context(), cli)

@@ -103,7 +103,7 @@ func RollbackCommand(cli *command.CLI) *cobra.Command {
 			if len(given) == 2 {
 				n, err := strconv.Atoi(given[1])
 				if err != nil || n < 1 {
-					return command.Usagef("release %q: want a number from 1, as listed by holdfast history %s", given[1], given[0])
+					return command.Usagef("release %q: want a number from 1, as listed by holdfast service history %s", given[1], given[0])
 				}
 				release = n
 			}

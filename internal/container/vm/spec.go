@@ -24,7 +24,7 @@ import (
 func (r *Runtime) prepare(spec container.Spec, box container.Sandbox) (outer container.Spec, start protocol.Request, _ error) {
 	settings, err := r.dir.Check()
 	if err != nil {
-		return outer, start, holdfast.Errorf(holdfast.ErrUnsupported, "%w: run holdfast vm setup on this node", err)
+		return outer, start, holdfast.Errorf(holdfast.ErrUnsupported, "%w: run holdfast node vm setup on this node", err)
 	}
 	s, err := split(spec, settings.Accelerator)
 	if err != nil {

@@ -108,7 +108,7 @@ func volumes(s sink, snap *store.Snapshot) {
 
 func monitoring(s sink, snap *store.Snapshot) {
 	for _, a := range alert.Firing(snap, time.Now()) {
-		s.gauge("alert", "1 for each alert that holdfast alerts lists.", 1,
+		s.gauge("alert", "1 for each alert that holdfast cluster alerts lists.", 1,
 			"name", a.Name, "severity", string(a.Severity), "app", a.App, "service", a.Service, "volume", a.Volume, "node", a.Node, "object", a.Object)
 	}
 	for name, w := range snap.Webhooks.All("") {

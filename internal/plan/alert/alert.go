@@ -143,7 +143,7 @@ func (f *finder) node(n *holdfast.Node) {
 	}
 	a := holdfast.Alert{Node: n.Name}
 	if problem := ingressProblem(h.Ingress); problem != "" && !st.Dead() {
-		f.add(a, IngressFailing, warning, "see `holdfast ingress`", "node %s cannot %s", n.Name, problem)
+		f.add(a, IngressFailing, warning, "see `holdfast cluster ingress`", "node %s cannot %s", n.Name, problem)
 	}
 	if h.DiskLow {
 		f.add(a, DiskNearlyFull, warning, "enlarge it, or free space with `holdfast image prune`", "the disk of node %s is nearly full", n.Name)
@@ -170,7 +170,7 @@ func (f *finder) partition(n *holdfast.Node, st *holdfast.NodeStatus) {
 		}
 	}
 	if slices.Sort(names); len(names) > 0 {
-		f.add(holdfast.Alert{Node: n.Name}, NetworkPartition, criticalIf(urgent), "repair the network between them, or shut one of them down; see `holdfast doctor`",
+		f.add(holdfast.Alert{Node: n.Name}, NetworkPartition, criticalIf(urgent), "repair the network between them, or shut one of them down; see `holdfast node doctor`",
 			"node %s cannot reach containers on %s", n.Name, strings.Join(names, ", "))
 	}
 }
@@ -302,12 +302,12 @@ func (f *finder) scheduled(volume string) bool {
 func (f *finder) monitoring() {
 	for name, w := range f.snap.Webhooks.All("") {
 		if w.Outbox.Error != "" {
-			f.add(holdfast.Alert{Object: name}, WebhookFailing, warning, "see `holdfast alerts webhook ls`", "webhook %s does not receive notifications: %s", name, w.Outbox.Error)
+			f.add(holdfast.Alert{Object: name}, WebhookFailing, warning, "see `holdfast cluster alerts webhook ls`", "webhook %s does not receive notifications: %s", name, w.Outbox.Error)
 		}
 	}
 	for _, u := range f.snap.Principals.All("user/") {
 		if u.Role == holdfast.RoleMetrics && u.Removed.IsZero() && Overdue(u.Until.Add(-u.Lifetime.Std()), u.Until, f.now) {
-			f.certificate(holdfast.Alert{Object: u.Name}, "user "+u.Name, u.Until, "run `holdfast metrics setup DIR --replace`")
+			f.certificate(holdfast.Alert{Object: u.Name}, "user "+u.Name, u.Until, "run `holdfast cluster metrics setup DIR --replace`")
 		}
 	}
 }

@@ -50,7 +50,7 @@ func OfVolume(snap *store.Snapshot, rv *holdfast.ReplicatedVolume) []holdfast.Al
 		}
 		if why := cmp.Or(c.Mount.Error, c.Warning); why != "" && f.alive(m.Node) {
 			a.Node = snap.NodeName(m.Node)
-			f.add(a, VolumeDegraded, warning, "check that node's disk, and run `holdfast doctor` there", "the copy of volume %s on node %s has a problem: %s", rv.Volume, a.Node, why)
+			f.add(a, VolumeDegraded, warning, "check that node's disk, and run `holdfast node doctor` there", "the copy of volume %s on node %s has a problem: %s", rv.Volume, a.Node, why)
 		}
 	}
 	return f.found

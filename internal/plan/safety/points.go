@@ -95,7 +95,7 @@ func ingressPoints(snap *store.Snapshot) (points []api.SinglePoint) {
 	if len(in.FloatingIPs) == 0 && in.HealthPort == 0 {
 		return []api.SinglePoint{{
 			Effect: "clients that use a node's own address lose the app with that node",
-			Remedy: "holdfast ingress add-ip ADDRESS, or use a load balancer with holdfast ingress set --health-port PORT",
+			Remedy: "holdfast cluster ingress add-ip ADDRESS, or use a load balancer with holdfast cluster ingress set --health-port PORT",
 		}}
 	}
 	reporting := func(matches func(holdfast.IngressStatus) bool) (nodes []string) {
@@ -107,7 +107,7 @@ func ingressPoints(snap *store.Snapshot) (points []api.SinglePoint) {
 		return nodes
 	}
 	add := func(nodes []string, effect string) {
-		points = append(points, api.SinglePoint{Nodes: nodes, Effect: effect, Remedy: "fix the problems that holdfast ingress lists"})
+		points = append(points, api.SinglePoint{Nodes: nodes, Effect: effect, Remedy: "fix the problems that holdfast cluster ingress lists"})
 	}
 	checked := reporting(func(s holdfast.IngressStatus) bool { return s.HealthPort == in.HealthPort && s.HealthError == "" })
 	if in.HealthPort != 0 && len(checked) < 2 {

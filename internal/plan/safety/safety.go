@@ -181,7 +181,7 @@ func (f *facts) agentDown(o *Outcome) {
 	default: // other nodes replace its replicas
 		f.killed(o)
 		if f.sessionHosts > 0 {
-			o.Until = "not at all, if the session store's port is open: holdfast doctor"
+			o.Until = "not at all, if the session store's port is open: holdfast node doctor"
 		}
 	}
 }

@@ -60,7 +60,7 @@ tests:
         eval_time: 75m
         exp_alerts:
           - exp_labels: {cluster: c, app: shop, service: web, name: CrashLoop, severity: critical}
-            exp_annotations: {summary: "CrashLoop is firing. Run `holdfast alerts` for details."}
+            exp_annotations: {summary: "CrashLoop is firing. Run `holdfast cluster alerts` for details."}
 
   - interval: 1m
     input_series:

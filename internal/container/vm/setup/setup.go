@@ -116,7 +116,7 @@ func lock(path string) (unlock func(), _ error) {
 	}
 	if filelock.TryLock(f) != nil {
 		f.Close()
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "another holdfast vm setup is running")
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "another holdfast node vm setup is running")
 	}
 	return func() { f.Close() }, nil
 }

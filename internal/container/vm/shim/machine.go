@@ -104,7 +104,7 @@ func (m Machine) boot(console *console) (*yamux.Session, error) {
 	for _, cmd := range programs {
 		cmd.Stdout, cmd.Stderr = console, console
 		if err := cmd.Start(); err != nil {
-			return nil, fmt.Errorf("%w: run holdfast vm setup", err)
+			return nil, fmt.Errorf("%w: run holdfast node vm setup", err)
 		}
 		go func() {
 			_ = cmd.Wait() // ProcessState has the result
