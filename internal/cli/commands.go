@@ -67,12 +67,13 @@ var sections = []struct {
 	},
 }
 
-// shortcuts are subcommands of a noun that also work without it. Scripts and messages use them, but the help does not list them.
-var shortcuts = slices.Concat(
-	forApp(service.HistoryCommand, service.PromoteCommand, service.PauseCommand, service.ResumeCommand, service.DisconnectCommand, bench.Command),
-	global(cluster.AlertsCommand, cluster.AuditCommand, cluster.MetricsCommand, ingress.Command),
-	global(node.DoctorCommand, node.VMCommand, route.TrustCommand),
-)
+// shortcuts are the subcommands that also work without their noun. Scripts use them, but the help and the messages do not.
+var shortcuts = map[string][]entry{
+	"service": forApp(service.HistoryCommand, service.PromoteCommand, service.PauseCommand, service.ResumeCommand, service.DisconnectCommand, bench.Command),
+	"cluster": global(cluster.AlertsCommand, cluster.AuditCommand, cluster.MetricsCommand, ingress.Command, cluster.UpgradeCommand),
+	"node":    global(node.DoctorCommand, node.VMCommand),
+	"route":   global(route.TrustCommand),
+}
 
 func forApp(builders ...func(*command.CLI) *cobra.Command) []entry {
 	entries := global(builders...)
@@ -111,11 +112,10 @@ func addCommands(cli *command.CLI, root *cobra.Command) {
 		help = append(help, helpSection{s.title, add(s.described, s.title), add(s.named, s.title)})
 	}
 	setHelp(root, help)
-	for _, cmd := range add(shortcuts, "") {
-		cmd.Hidden, cmd.Annotations = true, map[string]string{command.Shortcut: "true"}
+	for noun, entries := range shortcuts {
+		for _, cmd := range add(entries, "") {
+			cmd.Hidden, cmd.Annotations = true, map[string]string{command.Shortcut: noun + " " + cmd.Name()}
+		}
 	}
-	upgrade := cluster.UpgradeCommand(cli) // also offered here, where users look for it
-	upgrade.Hidden = true
-	root.AddCommand(upgrade)
 	root.AddCommand(agent.ProcessCommands(cli)...)
 }

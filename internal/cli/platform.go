@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -35,6 +36,7 @@ var machineCommands = map[string]string{
 // checkEngine refuses a command that manages machines if the selected cluster runs on Kubernetes.
 func checkEngine(cli *command.CLI, cmd *cobra.Command) error {
 	_, words, _ := strings.Cut(cmd.CommandPath(), " ")
+	words = cmp.Or(cmd.Annotations[command.Shortcut], words)
 	if instead := machineCommands[words]; instead != "" && cli.CurrentKubernetes() != nil {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "%s is not available on Kubernetes: %s", words, instead)
 	}

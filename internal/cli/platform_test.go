@@ -2,10 +2,12 @@ package cli
 
 import (
 	"context"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
+	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/deploy"
 	"github.com/holdfast/holdfast/internal/server/servertest"
@@ -24,6 +26,33 @@ func TestClientWithoutAContext(t *testing.T) {
 	}
 	if out := r.ok("version"); !strings.Contains(out, "no cluster is selected") {
 		t.Errorf("version printed %q", out)
+	}
+}
+
+func TestUpgradeIsRefusedOnKubernetes(t *testing.T) {
+	r := remoteRig(t)
+	r.ok("cluster", "user", "add", "ada", "--role", "admin")
+	text, err := os.ReadFile("ada.context")
+	if err != nil {
+		t.Fatal(err)
+	}
+	saved, err := cluster.ParseContext(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	saved.Kubernetes = &cluster.Kubernetes{Kubeconfig: "absent", Namespace: "holdfast"}
+	contexts, err := (&command.CLI{Env: r.env}).Contexts()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := contexts.Write("kube", saved); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range []string{"cluster upgrade", "upgrade"} {
+		got := r.run(strings.Fields(args + " --context kube")...)
+		if got.code != command.ExitUnsupported || !strings.Contains(got.errout, "run holdfast kube install") {
+			t.Errorf("%s: exit code %d\n%s", args, got.code, got.errout)
+		}
 	}
 }
 

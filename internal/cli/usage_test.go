@@ -26,8 +26,8 @@ func TestMistakes(t *testing.T) {
 		text string
 	}{
 		{"upp", 2, `holdfast has no command "upp": did you mean "up"?`},
-		{"histroy", 2, `holdfast has no command "histroy": did you mean "history"?`},
-		{"webhook", 2, `holdfast has no command "webhook": did you mean "alerts webhook"?`},
+		{"histroy", 2, `holdfast has no command "histroy": did you mean "service history"?`},
+		{"webhook", 2, `holdfast has no command "webhook": did you mean "cluster alerts webhook"?`},
 		{"frobnicate", 2, `holdfast has no command "frobnicate" (see holdfast --help)`},
 		{"up --detatch", 2, `holdfast up has no flag --detatch: did you mean --detach?`},
 		{"up --frobnicate", 2, `holdfast up has no flag --frobnicate (see holdfast up --help)`},

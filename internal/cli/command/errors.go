@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -119,7 +120,7 @@ var composeAlternatives = map[string]string{
 	"unpause": "use holdfast service resume for a rollout, or holdfast kill --signal CONT for a process",
 }
 
-// Shortcut annotates a hidden top-level command that is also a subcommand of a noun. Unknown suggests it for a misspelling.
+// Shortcut annotates a hidden top-level command that is also a subcommand of a noun. The value is its spelling with the noun.
 const Shortcut = "shortcut"
 
 // Unknown handles the arguments of a command that only groups subcommands.
@@ -131,15 +132,17 @@ func Unknown(cmd *cobra.Command, given []string) error {
 		return Usagef("%s has no command %q: %s", cmd.CommandPath(), given[0], what)
 	}
 	var known, below []string
+	long := map[string]string{} // the spellings of shortcuts
 	for _, sub := range cmd.Commands() {
 		if !sub.IsAvailableCommand() && sub.Annotations[Shortcut] == "" {
 			continue
 		}
+		long[sub.Name()] = sub.Annotations[Shortcut]
 		known = append(known, sub.Name())
 		known = append(known, sub.Aliases...)
 		for _, deep := range sub.Commands() {
 			if deep.Name() == given[0] {
-				below = append(below, strconv.Quote(sub.Name()+" "+deep.Name()))
+				below = append(below, strconv.Quote(cmp.Or(long[sub.Name()], sub.Name())+" "+deep.Name()))
 			}
 		}
 	}
@@ -148,7 +151,7 @@ func Unknown(cmd *cobra.Command, given []string) error {
 	}
 	slices.Sort(known)
 	if near := suggest.Nearest(given[0], known); near != "" {
-		return Usagef("%s has no command %q: did you mean %q?", cmd.CommandPath(), given[0], near)
+		return Usagef("%s has no command %q: did you mean %q?", cmd.CommandPath(), given[0], cmp.Or(long[near], near))
 	}
 	return Usagef("%s has no command %q (see %s --help)", cmd.CommandPath(), given[0], cmd.CommandPath())
 }
