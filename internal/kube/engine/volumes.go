@@ -200,6 +200,9 @@ func (v Volumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 
 // Remove implements server.Volumes. It returns once the volume's claims are gone.
 func (v Volumes) Remove(ctx context.Context, name string) error {
+	if name == "" { // claims would return those of all volumes
+		return holdfast.Errorf(holdfast.ErrInvalid, "a volume needs a name")
+	}
 	var bindings []*holdfast.VolumeBinding
 	snap := v.State.Snapshot()
 	if db := snap.DatabaseIn(name); db != nil && db.Service != "" {
