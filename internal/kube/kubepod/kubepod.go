@@ -35,6 +35,7 @@ import (
 var (
 	apiSocket      = filepath.Join(render.RunDir, "api.sock")
 	enrollmentFile = filepath.Join(render.RunDir, "enrollment.json")
+	credentialsDir = membership.Config{DataDir: render.DataDir}.ClusterDir()
 )
 
 // pod is the configuration of a process.
@@ -155,7 +156,7 @@ func connectAPI() error {
 
 // enrolled reports whether the member has its credentials.
 func enrolled() (bool, error) {
-	_, err := cluster.ReadCredentials(membership.Config{DataDir: render.DataDir}.ClusterDir())
+	_, err := cluster.ReadCredentials(credentialsDir)
 	if errors.Is(err, holdfast.ErrNotFound) {
 		return false, nil
 	}
