@@ -178,7 +178,9 @@ var filters = []filter{
 	},
 	{
 		refuses: func(n *Node, w *Want) bool { return !n.supports(w.Spec) },
-		why:     func(*Node, *Want) string { return "cannot run virtual machines until you run holdfast node vm setup on it" },
+		why: func(*Node, *Want) string {
+			return "cannot run virtual machines until you run holdfast node vm setup on it"
+		},
 	},
 	{
 		refuses: func(n *Node, w *Want) bool {
