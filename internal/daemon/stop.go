@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/agent/subprocess"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
@@ -67,7 +68,7 @@ func (d *process) stopIdle(ctx context.Context) {
 	if err := d.network.Remove(); err != nil {
 		d.cfg.Log.Warn("tear down the node's network", "err", err)
 	}
-	if err := subprocess.RemoveCgroups(d.cfg.CgroupParent); err != nil {
+	if err := cgroup.RemoveAll(d.cfg.CgroupParent); err != nil {
 		d.cfg.Log.Warn("remove cgroups", "err", err)
 	}
 }

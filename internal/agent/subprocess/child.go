@@ -8,14 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"net/http"
 	"net/http/httptrace"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -182,29 +179,4 @@ func KillListener(ctx context.Context, socket string) error {
 	}
 	unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // it need not be a child of this process
 	return nil
-}
-
-// RemoveCgroups removes the cgroup parent and its descendants in every hierarchy. Cgroups that
-// still hold processes stay.
-func RemoveCgroups(parent string) error {
-	roots, err := filepath.Glob("/sys/fs/cgroup/*" + parent)
-	if err != nil {
-		return fmt.Errorf("find cgroups: %w", err)
-	}
-	var errs []error
-	for _, root := range append(roots, "/sys/fs/cgroup"+parent) {
-		var dirs []string
-		_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
-			if err == nil && e.IsDir() {
-				dirs = append(dirs, path)
-			}
-			return nil
-		})
-		for _, dir := range slices.Backward(dirs) {
-			if err := unix.Rmdir(dir); err != nil && !errors.Is(err, unix.ENOENT) {
-				errs = append(errs, fmt.Errorf("remove %s: %w", dir, err))
-			}
-		}
-	}
-	return errors.Join(errs...)
 }

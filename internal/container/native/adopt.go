@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
@@ -88,7 +89,7 @@ func (r *Runtime) adoptContainer(rec *record) error {
 		return nil
 	}
 	var err error
-	if c.cgroup, err = newCgroup(r.cfg.CgroupParent, rec.Status.Sandbox.ID); err != nil {
+	if c.cgroup, err = cgroup.New(r.cfg.CgroupParent, rec.Status.Sandbox.ID); err != nil {
 		return err
 	}
 	fd, err := r.findProcess(rec)
@@ -96,7 +97,7 @@ func (r *Runtime) adoptContainer(rec *record) error {
 		r.cfg.Log.Warn("container exited while unsupervised", "container", c.id, "reason", err)
 		return r.markLost(c)
 	}
-	if c.cgroup.frozen() {
+	if c.cgroup.Frozen() {
 		c.state.Phase = container.Paused
 	}
 	r.ids.share(rec.Status.Sandbox.UIDs)
@@ -121,10 +122,10 @@ func (r *Runtime) findProcess(rec *record) (int, error) {
 
 // markLost records the exit of a container whose exit status cannot be recovered.
 func (r *Runtime) markLost(c *ctr) error {
-	if err := c.cgroup.killAll(); err != nil {
+	if err := c.cgroup.KillAll(); err != nil {
 		return err
 	}
-	r.recordExit(c, pidfd.UnknownExit, c.cgroup.exists() && c.cgroup.oomKills() > 0)
+	r.recordExit(c, pidfd.UnknownExit, c.cgroup.Exists() && c.cgroup.OOMKills() > 0)
 	close(c.freed)
 	r.removeLayer(c)
 	return nil
@@ -204,11 +205,11 @@ func (r *Runtime) sweepCgroups() error {
 		if used[name] {
 			continue
 		}
-		c, err := newCgroup(r.cfg.CgroupParent, name)
+		c, err := cgroup.New(r.cfg.CgroupParent, name)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(c.killAll(), c.remove()); err != nil {
+		if err := errors.Join(c.KillAll(), c.Remove()); err != nil {
 			r.cfg.Log.Warn("sweep cgroup", "cgroup", name, "err", err)
 		}
 	}
@@ -217,11 +218,11 @@ func (r *Runtime) sweepCgroups() error {
 
 // sandboxCgroups returns the names of sandbox cgroups found in any hierarchy.
 func (r *Runtime) sandboxCgroups() map[string]bool {
-	roots := []string{unifiedRoot}
+	roots := []string{cgroup.Root}
 	if !cgroups.IsCgroup2UnifiedMode() {
 		roots = nil
 		for _, c := range v1Controllers() {
-			roots = append(roots, path.Join(unifiedRoot, c))
+			roots = append(roots, path.Join(cgroup.Root, c))
 		}
 	}
 	names := map[string]bool{}

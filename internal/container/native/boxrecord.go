@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
@@ -142,7 +143,7 @@ func (r *Runtime) connectBox(b *box, rec boxRecord) (err error) {
 	if b.mnt, err = unix.Open(fmt.Sprintf("/proc/%d/ns/mnt", rec.PID), unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return fmt.Errorf("open mount namespace: %w", err)
 	}
-	b.cgroup, err = newCgroup(r.cfg.CgroupParent, rec.Sandbox.ID)
+	b.cgroup, err = cgroup.New(r.cfg.CgroupParent, rec.Sandbox.ID)
 	return err
 }
 

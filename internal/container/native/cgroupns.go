@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"github.com/opencontainers/cgroups"
+
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 )
 
 // v1Controllers lists the cgroup v1 hierarchies of this machine by the names of their directories below /sys/fs/cgroup
@@ -28,7 +30,7 @@ var v1Controllers = sync.OnceValue(func() []string {
 		if !strings.HasPrefix(after, "cgroup ") || len(fields) < 5 {
 			continue
 		}
-		if name, ok := strings.CutPrefix(fields[4], unifiedRoot+"/"); ok && !strings.Contains(name, "/") && name != "systemd" {
+		if name, ok := strings.CutPrefix(fields[4], cgroup.Root+"/"); ok && !strings.Contains(name, "/") && name != "systemd" {
 			names = append(names, name)
 		}
 	}
@@ -48,4 +50,22 @@ func cgroupMounts() []namespaceFS {
 		list = append(list, namespaceFS{"cgroup/" + name, "cgroup", name})
 	}
 	return list
+}
+
+// EnterCgroup moves a process into the cgroup called name below parent.
+func EnterCgroup(parent, name string, pid int) error {
+	c, err := cgroup.New(parent, name)
+	if err != nil {
+		return err
+	}
+	return c.Attach(pid)
+}
+
+// RemoveCgroup removes the Config.CgroupParent of a runtime that is closed and has no containers.
+func RemoveCgroup(parent string) error {
+	c, err := cgroup.New(parent, "")
+	if err != nil {
+		return err
+	}
+	return c.Remove()
 }

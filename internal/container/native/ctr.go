@@ -10,13 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // ctr is a running or exited container.
 type ctr struct {
 	id     string
-	cgroup *cgroup
+	cgroup *cgroup.Group
 	image  *imageMount    // nil if unused or released
 	io     *streams       // nil if adopted after it exited
 	done   chan struct{}  // closed once the exit status is on disk
@@ -41,7 +42,7 @@ func (c *ctr) exited() bool { return c.status().Phase == container.Exited }
 // kill kills all of the container's processes.
 func (c *ctr) kill() error {
 	_ = c.proc.Signal(unix.SIGKILL) // this kills its whole PID namespace
-	err := c.cgroup.killAll()
+	err := c.cgroup.KillAll()
 	if err != nil && c.exited() { // its cgroup is being removed
 		return nil
 	}
@@ -195,10 +196,10 @@ func (r *Runtime) await(c *ctr) {
 		return
 	}
 	r.cfg.Children.Remove(c.state.PID)
-	if err := c.cgroup.killAll(); err != nil {
+	if err := c.cgroup.KillAll(); err != nil {
 		r.cfg.Log.Warn("kill the container's remaining processes", "container", c.id, "err", err)
 	}
-	oom := c.cgroup.oomKills() > 0
+	oom := c.cgroup.OOMKills() > 0
 	c.io.finish()
 	r.recordExit(c, code, oom)
 	r.release(c)
@@ -219,7 +220,7 @@ func (r *Runtime) recordExit(c *ctr, code int, oom bool) {
 // release frees an exited container's resources.
 func (r *Runtime) release(c *ctr) {
 	defer close(c.freed)
-	if err := c.cgroup.remove(); err != nil {
+	if err := c.cgroup.Remove(); err != nil {
 		r.cfg.Log.Warn("remove cgroup", "container", c.id, "err", err)
 	}
 	c.proc.Close()

@@ -227,7 +227,7 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.cgroup.manager.AddPid("", helper.pid); err != nil {
+	if err := c.cgroup.AddPID(helper.pid); err != nil {
 		helper.reap()
 		return nil, fmt.Errorf("attach process to cgroup: %w", err)
 	}

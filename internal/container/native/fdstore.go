@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
@@ -180,11 +181,11 @@ func (v *fdStore) startLocked() error {
 const fdStoreCgroup = "fdstore"
 
 func (v *fdStore) register(pid int) error {
-	g, err := newCgroup(v.runtime.cfg.CgroupParent, fdStoreCgroup)
+	g, err := cgroup.New(v.runtime.cfg.CgroupParent, fdStoreCgroup)
 	if err != nil {
 		return err
 	}
-	if err := g.attach(pid); err != nil {
+	if err := g.Attach(pid); err != nil {
 		return err
 	}
 	return v.writeRecord(pid)
@@ -242,11 +243,11 @@ func (v *fdStore) connect() error {
 
 // sweep kills all processes in the fd store's cgroup.
 func (v *fdStore) sweep() error {
-	g, err := newCgroup(v.runtime.cfg.CgroupParent, fdStoreCgroup)
-	if err != nil || !g.exists() {
+	g, err := cgroup.New(v.runtime.cfg.CgroupParent, fdStoreCgroup)
+	if err != nil || !g.Exists() {
 		return err
 	}
-	return errors.Join(g.killAll(), g.remove())
+	return errors.Join(g.KillAll(), g.Remove())
 }
 
 // use reserves the slots of an adopted container.

@@ -199,7 +199,7 @@ func (l *limits) empty() bool {
 // apply configures the sandbox's cgroup and its process's OOM score adjustment.
 func (l *limits) apply(b *box) error {
 	if !l.empty() {
-		if err := b.cgroup.set(l.resources); err != nil {
+		if err := b.cgroup.Set(l.resources); err != nil {
 			return err
 		}
 	}

@@ -331,7 +331,7 @@ func (r *Runtime) Stats(_ context.Context, id string) (container.Stats, error) {
 	if err != nil {
 		return container.Stats{}, err
 	}
-	return c.cgroup.stats(r.cfg.Now())
+	return c.cgroup.Stats(r.cfg.Now())
 }
 
 // Pause implements container.Runtime.
@@ -349,7 +349,7 @@ func (r *Runtime) freeze(id string, state cgroups.FreezerState, phase container.
 	if err != nil {
 		return err
 	}
-	if err := c.cgroup.freeze(state); err != nil {
+	if err := c.cgroup.Freeze(state); err != nil {
 		return fmt.Errorf("container %s: %w", id, err)
 	}
 	r.change(c, func(s *container.Status) {

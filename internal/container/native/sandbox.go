@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -22,7 +23,7 @@ import (
 type box struct {
 	sandbox container.Sandbox
 	child   *child
-	cgroup  *cgroup
+	cgroup  *cgroup.Group
 	mnt     int            // its mount namespace
 	mounts  map[string]int // the child's descriptors for the mounts that only it can create, by type
 }
@@ -60,7 +61,7 @@ func (r *Runtime) prewarm(opt container.SandboxOptions) (_ *box, err error) {
 			r.discard(b)
 		}
 	}()
-	if b.cgroup, err = newCgroup(r.cfg.CgroupParent, b.sandbox.ID); err != nil {
+	if b.cgroup, err = cgroup.New(r.cfg.CgroupParent, b.sandbox.ID); err != nil {
 		return nil, err
 	}
 	if err := r.makeBoxDirs(b); err != nil {
@@ -81,10 +82,10 @@ func (r *Runtime) prewarm(opt container.SandboxOptions) (_ *box, err error) {
 	if b.mnt, err = unix.Open(fmt.Sprintf("/proc/%d/ns/mnt", b.child.pid), unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return nil, fmt.Errorf("open mount namespace: %w", err)
 	}
-	if err := b.cgroup.attach(b.child.pid); err != nil {
+	if err := b.cgroup.Attach(b.child.pid); err != nil {
 		return nil, err
 	}
-	if err := b.cgroup.set(defaultLimits()); err != nil {
+	if err := b.cgroup.Set(defaultLimits()); err != nil {
 		return nil, err
 	}
 	if err := b.prepare(); err != nil {
@@ -291,7 +292,7 @@ func (r *Runtime) discard(b *box) {
 		unix.Close(b.mnt)
 	}
 	if b.cgroup != nil {
-		if err := b.cgroup.remove(); err != nil {
+		if err := b.cgroup.Remove(); err != nil {
 			r.cfg.Log.Warn("remove cgroup", "sandbox", b.sandbox.ID, "err", err)
 		}
 	}

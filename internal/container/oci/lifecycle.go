@@ -31,7 +31,7 @@ func (r *Runtime) follow(b *box) {
 		}
 		code = c
 	}
-	oom := r.oomKills(b.Status.ID) > 0
+	oom := b.cgroup.OOMKills() > 0
 	b.out.drain(drainTimeout)
 	err := r.change(b, func(s *container.Status) {
 		s.Phase, s.ExitCode, s.OOM, s.Finished = container.Exited, code, oom, r.cfg.Now()
@@ -64,10 +64,11 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 
 // Kill implements container.Runtime.
 func (r *Runtime) Kill(_ context.Context, id string) error {
-	if _, err := r.get(id); err != nil {
+	b, err := r.get(id)
+	if err != nil {
 		return err
 	}
-	return r.killCgroup(id)
+	return b.cgroup.KillAll()
 }
 
 // Remove implements container.Runtime.
@@ -111,18 +112,14 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 
 // Stats implements container.Runtime.
 func (r *Runtime) Stats(_ context.Context, id string) (container.Stats, error) {
-	if _, err := r.running(id); err != nil {
-		return container.Stats{}, err
-	}
-	manager, err := r.cgroup(id)
+	b, err := r.running(id)
 	if err != nil {
 		return container.Stats{}, err
 	}
-	stats, err := readStats(manager, r.cfg.Now())
+	stats, err := b.cgroup.Stats(r.cfg.Now())
 	if errors.Is(err, os.ErrNotExist) {
 		return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited: %w", id, err)
 	}
-	stats.OOMKills = int64(r.oomKills(id))
 	return stats, err
 }
 
@@ -141,8 +138,8 @@ func (r *Runtime) setPhase(id string, phase container.Phase, state cgroups.Freez
 	if err != nil {
 		return err
 	}
-	if err := r.freeze(id, state); err != nil {
-		return err
+	if err := b.cgroup.Freeze(state); err != nil {
+		return fmt.Errorf("container %s: %w", id, err)
 	}
 	r.mu.Lock()
 	same := b.Status.Phase == phase

@@ -32,6 +32,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/watch"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
@@ -115,6 +116,7 @@ type Runtime struct {
 // box is a sandbox, or a container.
 type box struct {
 	record
+	cgroup     *cgroup.Group  // created by the OCI runtime; unused for a sandbox
 	starting   bool           // hidden from callers until Start succeeds
 	pidfd      *pidfd.Process // while running
 	createdPID int

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -43,7 +44,7 @@ func (r *Runtime) reapFailed(b *box) error {
 	if b.pidfd == nil {
 		return nil
 	}
-	if err := r.killCgroup(b.Status.ID); err != nil {
+	if err := b.cgroup.KillAll(); err != nil {
 		return err
 	}
 	_, err := waitPID(b.pidfd, b.createdPID, 0)
@@ -72,6 +73,9 @@ func (r *Runtime) reserve(ctx context.Context, spec container.Spec) (*box, error
 	}
 	if err == nil && r.boxes[spec.ID] != nil {
 		err = holdfast.Errorf(holdfast.ErrConflict, "container %s already exists", spec.ID)
+	}
+	if err == nil {
+		b.cgroup, err = cgroup.New(r.cfg.CgroupParent, spec.ID)
 	}
 	if err == nil {
 		r.boxes[spec.ID] = b
@@ -232,7 +236,7 @@ func (r *Runtime) discard(ctx context.Context, b *box) error {
 	id := b.Status.ID
 	b.detach()
 	if b.Status.Phase != container.Prewarmed {
-		if err := r.killCgroup(id); err != nil {
+		if err := b.cgroup.KillAll(); err != nil {
 			return err
 		}
 		if _, err := os.Stat(r.path("run", id)); err == nil {
@@ -240,7 +244,7 @@ func (r *Runtime) discard(ctx context.Context, b *box) error {
 				return err
 			}
 		}
-		if err := r.removeCgroup(id); err != nil {
+		if err := b.cgroup.Remove(); err != nil {
 			return fmt.Errorf("remove cgroup of %s: %w", id, err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"os"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
@@ -45,6 +46,9 @@ func (r *Runtime) load() error {
 	for _, e := range entries {
 		b := &box{ended: make(chan struct{})}
 		b.Status.ID = e.Name()
+		if b.cgroup, err = cgroup.New(r.cfg.CgroupParent, e.Name()); err != nil {
+			return err
+		}
 		text, err := os.ReadFile(b.path(r, "state.json"))
 		if err == nil {
 			err = json.Unmarshal(text, &b.record)

@@ -1,11 +1,17 @@
 //go:build linux
 
-package native
+// Package cgroup manages a container's cgroup on cgroup v1, hybrid and v2 hosts.
+//
+// May import only package container and libraries.
+package cgroup
 
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path"
+	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/cgroups"
@@ -16,69 +22,55 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// cgroup is a container's cgroup across all hierarchies.
-type cgroup struct {
+// Group is a container's cgroup across all hierarchies.
+type Group struct {
 	manager cgroups.Manager
 }
 
-const unifiedRoot = "/sys/fs/cgroup"
+// Root is where the hierarchies are mounted.
+const Root = "/sys/fs/cgroup"
 
-// newCgroup returns a handle for the cgroup name under parent. attach creates the cgroup.
-func newCgroup(parent, name string) (*cgroup, error) {
+// New returns a handle for the cgroup name under parent. Attach creates the cgroup.
+func New(parent, name string) (*Group, error) {
 	config := &cgroups.Cgroup{Path: path.Join(parent, name), Resources: &cgroups.Resources{}}
 	var manager cgroups.Manager
 	var err error
 	if cgroups.IsCgroup2UnifiedMode() {
-		manager, err = fs2.NewManager(config, path.Join(unifiedRoot, config.Path))
+		manager, err = fs2.NewManager(config, path.Join(Root, config.Path))
 	} else {
 		manager, err = fs.NewManager(config, nil)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open cgroup %s: %w", config.Path, err)
 	}
-	return &cgroup{manager: manager}, nil
+	return &Group{manager: manager}, nil
 }
 
-// attach creates the cgroup if necessary and moves pid into it. The first attach after an idle
+// Attach creates the cgroup if necessary and moves pid into it. The first call after an idle
 // period takes 8 to 15 ms in the kernel.
-func (c *cgroup) attach(pid int) error {
+func (c *Group) Attach(pid int) error {
 	if err := c.manager.Apply(pid); err != nil {
 		return fmt.Errorf("attach process to cgroup: %w", err)
 	}
 	return nil
 }
 
-// EnterCgroup moves a process into the cgroup called name below parent.
-func EnterCgroup(parent, name string, pid int) error {
-	c, err := newCgroup(parent, name)
-	if err != nil {
-		return err
-	}
-	return c.attach(pid)
-}
+// AddPID moves pid into the existing cgroup.
+func (c *Group) AddPID(pid int) error { return c.manager.AddPid("", pid) }
 
-// RemoveCgroup removes the Config.CgroupParent of a runtime that is closed and has no containers.
-func RemoveCgroup(parent string) error {
-	c, err := newCgroup(parent, "")
-	if err != nil {
-		return err
-	}
-	return c.remove()
-}
-
-// set applies limits.
-func (c *cgroup) set(r *cgroups.Resources) error {
+// Set applies limits.
+func (c *Group) Set(r *cgroups.Resources) error {
 	if err := c.manager.Set(r); err != nil {
 		return fmt.Errorf("set limits: %w", err)
 	}
 	return nil
 }
 
-// exists reports whether the cgroup exists.
-func (c *cgroup) exists() bool { return c.manager.Exists() }
+// Exists reports whether the cgroup exists.
+func (c *Group) Exists() bool { return c.manager.Exists() }
 
-// killAll sends SIGKILL to every process in the cgroup until it is empty, for up to 32 rounds.
-func (c *cgroup) killAll() error {
+// KillAll sends SIGKILL to every process in the cgroup until it is empty, for up to 32 rounds.
+func (c *Group) KillAll() error {
 	for range 32 { // freezing first stops a fork bomb
 		pids, err := c.manager.GetAllPids()
 		if errors.Is(err, unix.ENOENT) {
@@ -103,24 +95,26 @@ func (c *cgroup) killAll() error {
 	return nil
 }
 
-// remove deletes the cgroup. The library retries for a while, since the last process may still be
+// Remove deletes the cgroup. The library retries for a while, since the last process may still be
 // exiting.
-func (c *cgroup) remove() error { return c.manager.Destroy() }
+func (c *Group) Remove() error { return c.manager.Destroy() }
 
-func (c *cgroup) freeze(state cgroups.FreezerState) error {
+// Freeze freezes or thaws all processes.
+func (c *Group) Freeze(state cgroups.FreezerState) error {
 	if err := c.manager.Freeze(state); err != nil {
 		return fmt.Errorf("freeze to state %s: %w", state, err)
 	}
 	return nil
 }
 
-func (c *cgroup) frozen() bool {
+// Frozen reports whether the cgroup is frozen.
+func (c *Group) Frozen() bool {
 	state, err := c.manager.GetFreezerState()
 	return err == nil && state == cgroups.Frozen
 }
 
-// oomKills returns the number of processes killed by the OOM killer.
-func (c *cgroup) oomKills() uint64 {
+// OOMKills returns the number of processes killed by the OOM killer.
+func (c *Group) OOMKills() uint64 {
 	n, err := c.manager.OOMKillCount()
 	if err != nil {
 		return 0
@@ -128,7 +122,8 @@ func (c *cgroup) oomKills() uint64 {
 	return n
 }
 
-func (c *cgroup) stats(now time.Time) (container.Stats, error) {
+// Stats returns the resource usage, with now as its time.
+func (c *Group) Stats(now time.Time) (container.Stats, error) {
 	s, err := c.manager.Stats(&cgroups.StatsOptions{Controllers: cgroups.CPU | cgroups.Memory | cgroups.Pids | cgroups.IO})
 	if err != nil {
 		return container.Stats{}, fmt.Errorf("read resource usage: %w", err)
@@ -139,7 +134,7 @@ func (c *cgroup) stats(now time.Time) (container.Stats, error) {
 		Memory:     workingSet(s.MemoryStats),
 		MemoryPeak: int64(s.MemoryStats.Usage.MaxUsage),
 		PIDs:       int64(s.PidsStats.Current),
-		OOMKills:   int64(c.oomKills()),
+		OOMKills:   int64(c.OOMKills()),
 		Throttled:  time.Duration(s.CpuStats.ThrottlingData.ThrottledTime),
 	}
 	const noLimit = 1 << 62 // cgroup v1 reports no limit as a huge number
@@ -165,4 +160,29 @@ func workingSet(m cgroups.MemoryStats) int64 {
 		inactive = m.Stats["inactive_file"]
 	}
 	return int64(used - min(inactive, used))
+}
+
+// RemoveAll removes the cgroup parent and its descendants in every hierarchy. Cgroups that
+// still hold processes stay.
+func RemoveAll(parent string) error {
+	roots, err := filepath.Glob(Root + "/*" + parent)
+	if err != nil {
+		return fmt.Errorf("find cgroups: %w", err)
+	}
+	var errs []error
+	for _, root := range append(roots, Root+parent) {
+		var dirs []string
+		_ = filepath.WalkDir(root, func(path string, e os.DirEntry, err error) error {
+			if err == nil && e.IsDir() {
+				dirs = append(dirs, path)
+			}
+			return nil
+		})
+		for _, dir := range slices.Backward(dirs) {
+			if err := unix.Rmdir(dir); err != nil && !errors.Is(err, unix.ENOENT) {
+				errs = append(errs, fmt.Errorf("remove %s: %w", dir, err))
+			}
+		}
+	}
+	return errors.Join(errs...)
 }
