@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
+	"github.com/holdfast/holdfast/internal/container/passwd"
 	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -142,7 +143,7 @@ func mergeEnv(base, more []string) []string {
 }
 
 // execStreams creates pipes or a terminal. ends are the process's stdin, stdout and stderr.
-func execStreams(spec container.ExecSpec, root rooted, u user) (ends []int, files stdio.Files, err error) {
+func execStreams(spec container.ExecSpec, root rooted, u passwd.User) (ends []int, files stdio.Files, err error) {
 	if spec.TTY {
 		return execTerminal(spec, root, u)
 	}
@@ -180,7 +181,7 @@ func blockingCopy(f *os.File) (int, error) {
 	return fd, nil
 }
 
-func execTerminal(spec container.ExecSpec, root rooted, u user) ([]int, stdio.Files, error) {
+func execTerminal(spec container.ExecSpec, root rooted, u passwd.User) ([]int, stdio.Files, error) {
 	master, slave, err := terminalIn(root)
 	if err != nil {
 		return nil, stdio.Files{}, err
@@ -190,7 +191,7 @@ func execTerminal(spec container.ExecSpec, root rooted, u user) ([]int, stdio.Fi
 		err = resize(master, spec.Rows, spec.Cols)
 	}
 	if err == nil {
-		err = unix.Fchown(slave, root.owner+int(u.uid), -1)
+		err = unix.Fchown(slave, root.owner+int(u.UID), -1)
 	}
 	ends := []int{slave}
 	for len(ends) < 3 && err == nil {

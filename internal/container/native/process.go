@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
+	"github.com/holdfast/holdfast/internal/container/passwd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -23,7 +24,7 @@ import (
 type launch struct {
 	args, env []string
 	cwd       string
-	user      user
+	user      passwd.User
 	umask     int // -1: inherited
 	caps      capSets
 	lastCap   int
@@ -162,10 +163,10 @@ func (l *launch) dropPrivileges(p *program) {
 	}
 	p.dropBounding(l.caps, l.lastCap)
 	p.do("keep capabilities", unix.SYS_PRCTL, unix.PR_SET_KEEPCAPS, 1)
-	groups := appendUint32(nil, l.user.groups...)
-	p.do("set groups", unix.SYS_SETGROUPS, len(l.user.groups), p.bytes(groups))
-	p.do(fmt.Sprint("set group ", l.user.gid), unix.SYS_SETRESGID, l.user.gid, l.user.gid, l.user.gid)
-	p.do(fmt.Sprint("set user ", l.user.uid), unix.SYS_SETRESUID, l.user.uid, l.user.uid, l.user.uid)
+	groups := appendUint32(nil, l.user.Groups...)
+	p.do("set groups", unix.SYS_SETGROUPS, len(l.user.Groups), p.bytes(groups))
+	p.do(fmt.Sprint("set group ", l.user.GID), unix.SYS_SETRESGID, l.user.GID, l.user.GID, l.user.GID)
+	p.do(fmt.Sprint("set user ", l.user.UID), unix.SYS_SETRESUID, l.user.UID, l.user.UID, l.user.UID)
 	p.do("keep capabilities", unix.SYS_PRCTL, unix.PR_SET_KEEPCAPS, 0)
 	p.setCaps(l.caps)
 	if l.noNewPriv {
@@ -233,7 +234,7 @@ func (r *Runtime) newLaunch(proc *specs.Process, filter *specs.LinuxSeccomp, use
 	l := &launch{
 		args: proc.Args, env: proc.Env, cwd: path.Clean("/" + proc.Cwd), umask: -1, noNewPriv: proc.NoNewPrivileges,
 		profile: proc.ApparmorProfile, terminal: proc.Terminal, lastCap: r.lastCap,
-		user: user{uid: proc.User.UID, gid: proc.User.GID, groups: proc.User.AdditionalGids},
+		user: passwd.User{UID: proc.User.UID, GID: proc.User.GID, Groups: proc.User.AdditionalGids},
 	}
 	if proc.User.Umask != nil {
 		l.umask = int(*proc.User.Umask)

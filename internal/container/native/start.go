@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/passwd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -269,9 +270,9 @@ func (l *launch) lookUp(root rooted, who string, groups []string) (err error) {
 		return nil
 	}
 	if who == "" {
-		who = fmt.Sprintf("%d:%d", l.user.uid, l.user.gid)
+		who = fmt.Sprintf("%d:%d", l.user.UID, l.user.GID)
 	}
-	l.user, err = lookupUser(root, who, groups)
+	l.user, err = passwd.Lookup(root.fd, who, groups)
 	return err
 }
 
@@ -280,13 +281,13 @@ func (l *launch) setHome(root rooted) error {
 	if slices.ContainsFunc(l.env, func(e string) bool { return strings.HasPrefix(e, "HOME=") }) {
 		return nil
 	}
-	home := l.user.home
+	home := l.user.Home
 	if home == "" {
-		u, err := findUser(root, strconv.FormatUint(uint64(l.user.uid), 10))
+		u, err := passwd.Lookup(root.fd, strconv.FormatUint(uint64(l.user.UID), 10), nil)
 		if err != nil {
 			return err
 		}
-		home = u.home
+		home = u.Home
 	}
 	l.env = append(slices.Clip(l.env), "HOME="+home)
 	return nil

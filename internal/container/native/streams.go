@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/passwd"
 	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -282,12 +283,12 @@ func (s *starting) chownStreams(root rooted) error {
 
 // chownPipes makes u the owner of the pipes among ends. That lets u reopen them as /dev/stdout, and
 // lets the container's root chown them.
-func chownPipes(ends []int, root rooted, u user) error {
+func chownPipes(ends []int, root rooted, u passwd.User) error {
 	for _, fd := range ends {
 		var st unix.Stat_t
 		err := unix.Fstat(fd, &st)
 		if err == nil && st.Mode&unix.S_IFMT == unix.S_IFIFO { // not the node's /dev/null
-			err = unix.Fchown(fd, root.owner+int(u.uid), root.owner)
+			err = unix.Fchown(fd, root.owner+int(u.UID), root.owner)
 		}
 		if err != nil {
 			return fmt.Errorf("set owner of standard streams: %w", err)
@@ -298,7 +299,7 @@ func chownPipes(ends []int, root rooted, u user) error {
 
 // placeConsole mounts the terminal at /dev/console.
 func (s *starting) placeConsole(root rooted) error {
-	if err := unix.Fchown(s.io.ends[0], root.owner+int(s.launch.user.uid), root.owner+ttyGroup); err != nil {
+	if err := unix.Fchown(s.io.ends[0], root.owner+int(s.launch.user.UID), root.owner+ttyGroup); err != nil {
 		return fmt.Errorf("set owner of terminal: %w", err)
 	}
 	target, err := root.mkfile("/dev/console")

@@ -3,6 +3,7 @@
 package oci
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -10,8 +11,10 @@ import (
 	"slices"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/passwd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -24,7 +27,7 @@ func (r *Runtime) writeBundle(b *box) error {
 	config.Version = "1.0.2" // known to the oldest supported runtimes; check has vetted newer fields
 	process := *config.Process
 	if b.Spec.User != "" || len(b.Spec.Groups) > 0 {
-		user, err := lookup(b.path(r, "rootfs"), orRoot(b.Spec.User), b.Spec.Groups)
+		user, err := lookup(b.path(r, "rootfs"), cmp.Or(b.Spec.User, "0"), b.Spec.Groups)
 		if err != nil {
 			return err
 		}
@@ -110,11 +113,18 @@ func withDevices(r *specs.LinuxResources) *specs.LinuxResources {
 	return &out
 }
 
-func orRoot(user string) string {
-	if user == "" {
-		return "0"
+// lookup resolves user and groups in the root file system at dir.
+func lookup(dir, user string, groups []string) (specs.User, error) {
+	root, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return specs.User{}, fmt.Errorf("open root file system: %w", err)
 	}
-	return user
+	defer unix.Close(root)
+	u, err := passwd.Lookup(root, user, groups)
+	if err != nil {
+		return specs.User{}, holdfast.Errorf(holdfast.ErrInvalid, "%w", err)
+	}
+	return specs.User{UID: u.UID, GID: u.GID, AdditionalGids: u.Groups}, nil
 }
 
 // covered reports whether p is at or under a mount point.

@@ -1,6 +1,10 @@
 //go:build linux
 
-package native
+// Package passwd looks up users and groups in a container's /etc/passwd and /etc/group. The files are untrusted. Its functions take
+// a descriptor of the container's root directory, and resolve symbolic links as the container would.
+//
+// May import only package holdfast, sys/openat and libraries.
+package passwd
 
 import (
 	"bufio"
@@ -14,66 +18,67 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/sys/openat"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// user is the identity of a process, in container IDs.
-type user struct {
-	uid, gid uint32
-	groups   []uint32
-	home     string
+// User is the identity of a process, in container IDs.
+type User struct {
+	UID, GID uint32
+	Groups   []uint32
+	Home     string
 }
 
-// lookupUser resolves who (name|uid[:name|gid]) in the container's /etc/passwd and /etc/group. The
+// Lookup resolves who (name|uid[:name|gid]) in the container's /etc/passwd and /etc/group. The
 // supplementary groups are those in extra plus, if who names no group, the user's memberships.
-func lookupUser(root rooted, who string, extra []string) (user, error) {
+func Lookup(root int, who string, extra []string) (User, error) {
 	name, groupName, hasGroup := strings.Cut(who, ":")
 	u, err := findUser(root, name)
 	if err != nil {
-		return user{}, err
+		return User{}, err
 	}
 	if hasGroup {
-		if u.gid, err = findGroup(root, groupName); err != nil {
-			return user{}, err
+		if u.GID, err = findGroup(root, groupName); err != nil {
+			return User{}, err
 		}
-		u.groups = nil
+		u.Groups = nil
 	}
 	for _, g := range extra {
 		gid, err := findGroup(root, g)
 		if err != nil {
-			return user{}, err
+			return User{}, err
 		}
-		u.groups = append(u.groups, gid)
+		u.Groups = append(u.Groups, gid)
 	}
-	slices.Sort(u.groups)
-	u.groups = slices.Compact(u.groups)
+	slices.Sort(u.Groups)
+	u.Groups = slices.Compact(u.Groups)
 	return u, nil
 }
 
-func findUser(root rooted, name string) (user, error) {
+func findUser(root int, name string) (User, error) {
 	uid, numeric := parseID(name)
-	u, found := user{uid: uid, home: "/"}, false
+	u, found := User{UID: uid, Home: "/"}, false
 	login := ""
 	err := eachEntry(root, "/etc/passwd", 7, func(f []string) bool {
 		id, ok := parseID(f[2])
 		if gid, gok := parseID(f[3]); ok && gok && (f[0] == name || numeric && id == uid) {
-			u.uid, u.gid, u.home, login, found = id, gid, f[5], f[0], true
+			u.UID, u.GID, u.Home, login, found = id, gid, f[5], f[0], true
 		}
 		return !found
 	})
 	if err != nil {
-		return user{}, err
+		return User{}, err
 	}
 	if !found && !numeric {
-		return user{}, holdfast.Errorf(holdfast.ErrInvalid, "user %q is not in the container's /etc/passwd", name)
+		return User{}, holdfast.Errorf(holdfast.ErrInvalid, "user %q is not in the container's /etc/passwd", name)
 	}
 	if login != "" {
-		u.groups, err = memberships(root, login)
+		u.Groups, err = memberships(root, login)
 	}
 	return u, err
 }
 
-func memberships(root rooted, login string) (groups []uint32, err error) {
+func memberships(root int, login string) (groups []uint32, err error) {
 	err = eachEntry(root, "/etc/group", 4, func(f []string) bool {
 		if gid, ok := parseID(f[2]); ok && slices.Contains(strings.Split(f[3], ","), login) {
 			groups = append(groups, gid)
@@ -83,7 +88,7 @@ func memberships(root rooted, login string) (groups []uint32, err error) {
 	return groups, err
 }
 
-func findGroup(root rooted, name string) (uint32, error) {
+func findGroup(root int, name string) (uint32, error) {
 	if gid, numeric := parseID(name); numeric {
 		return gid, nil
 	}
@@ -110,8 +115,8 @@ func parseID(s string) (uint32, bool) {
 // eachEntry calls take with the fields of each complete line of a colon-separated file, until take
 // returns false. A missing file counts as empty. The file is untrusted, so it must be a regular
 // file and only its first 8 MiB are read.
-func eachEntry(root rooted, file string, fields int, take func([]string) bool) error {
-	fd, err := root.open(file, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY)
+func eachEntry(root int, file string, fields int, take func([]string) bool) error {
+	fd, err := openat.Open(root, file, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
 		return nil
 	}
@@ -125,6 +130,7 @@ func eachEntry(root rooted, file string, fields int, take func([]string) bool) e
 	}
 	const most = 8 << 20
 	lines := bufio.NewScanner(io.LimitReader(f, most))
+	lines.Buffer(nil, most+1)
 	for lines.Scan() {
 		entry := strings.Split(strings.TrimSpace(lines.Text()), ":")
 		if len(entry) >= fields && !take(entry) {
