@@ -9,15 +9,15 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// capabilities returns the capabilities that s grants, in the order of allCapabilities.
+// capabilities returns the capabilities that s grants, in the order of container.AllCapabilities.
 func capabilities(s holdfast.Security) ([]string, error) {
 	if s.Privileged {
-		return slices.Clone(allCapabilities), nil
+		return slices.Clone(container.AllCapabilities), nil
 	}
 	base := container.DefaultCapabilities
 	switch { // as in Docker, ALL sets the base to which the other names apply
 	case slices.ContainsFunc(s.CapAdd, isAll):
-		base = allCapabilities
+		base = container.AllCapabilities
 	case slices.ContainsFunc(s.CapDrop, isAll):
 		base = nil
 	}
@@ -32,7 +32,7 @@ func capabilities(s holdfast.Security) ([]string, error) {
 		return nil, fmt.Errorf("cap_add: %w", err)
 	}
 	kept := []string{}
-	for _, c := range allCapabilities {
+	for _, c := range container.AllCapabilities {
 		if set[c] {
 			kept = append(kept, c)
 		}
@@ -51,23 +51,12 @@ func change(set map[string]bool, names []string, keep bool) error {
 		if !strings.HasPrefix(name, "CAP_") {
 			name = "CAP_" + name
 		}
-		if !slices.Contains(allCapabilities, name) {
+		if !slices.Contains(container.AllCapabilities, name) {
 			return holdfast.Errorf(holdfast.ErrInvalid, "unknown capability %s; see capabilities(7)", name)
 		}
 		set[name] = keep
 	}
 	return nil
-}
-
-// allCapabilities is ordered by capability number.
-var allCapabilities = []string{
-	"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_SETGID",
-	"CAP_SETUID", "CAP_SETPCAP", "CAP_LINUX_IMMUTABLE", "CAP_NET_BIND_SERVICE", "CAP_NET_BROADCAST", "CAP_NET_ADMIN",
-	"CAP_NET_RAW", "CAP_IPC_LOCK", "CAP_IPC_OWNER", "CAP_SYS_MODULE", "CAP_SYS_RAWIO", "CAP_SYS_CHROOT",
-	"CAP_SYS_PTRACE", "CAP_SYS_PACCT", "CAP_SYS_ADMIN", "CAP_SYS_BOOT", "CAP_SYS_NICE", "CAP_SYS_RESOURCE",
-	"CAP_SYS_TIME", "CAP_SYS_TTY_CONFIG", "CAP_MKNOD", "CAP_LEASE", "CAP_AUDIT_WRITE", "CAP_AUDIT_CONTROL",
-	"CAP_SETFCAP", "CAP_MAC_OVERRIDE", "CAP_MAC_ADMIN", "CAP_SYSLOG", "CAP_WAKE_ALARM", "CAP_BLOCK_SUSPEND",
-	"CAP_AUDIT_READ", "CAP_PERFMON", "CAP_BPF", "CAP_CHECKPOINT_RESTORE",
 }
 
 // nodeCapability returns one of caps that works only in the host's user namespace, or "". It

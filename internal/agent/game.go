@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/agones"
+	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
@@ -23,10 +24,10 @@ func (t *task) prepareGameServer(context.Context) error {
 		return nil
 	}
 	p := t.oci.Process
-	if p.Env = environment(p.Env, []string{"HOLDFAST_SERVER_ID=" + t.replica.ServerID()}); !t.usesSDK() {
+	if p.Env = container.MergeEnv(p.Env, []string{"HOLDFAST_SERVER_ID=" + t.replica.ServerID()}); !t.usesSDK() {
 		return nil
 	}
-	p.Env, p.Args = environment(p.Env, agones.Env), append([]string{database.ProgramPath, agones.Command, agones.RunVerb}, p.Args...)
+	p.Env, p.Args = container.MergeEnv(p.Env, agones.Env), append([]string{database.ProgramPath, agones.Command, agones.RunVerb}, p.Args...)
 	return t.mountProgram()
 }
 

@@ -120,7 +120,7 @@ func hookSpec(spec holdfast.Spec, hook holdfast.Hook) holdfast.Spec {
 		spec.Image = hook.Image
 	}
 	spec.Process.Entrypoint, spec.Process.Command = []string{}, hook.Command
-	spec.Process.Env = environment(spec.Process.Env, hook.Env)
+	spec.Process.Env = container.MergeEnv(spec.Process.Env, hook.Env)
 	if hook.User != "" {
 		spec.Process.User = hook.User
 	}

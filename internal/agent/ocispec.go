@@ -47,9 +47,9 @@ func setProcess(oci *specs.Spec, spec *holdfast.Spec, image v1.Config, hostname 
 	if spec.Process.WorkingDir != "" {
 		p.Cwd = spec.Process.WorkingDir
 	}
-	p.Env = environment(p.Env, image.Env, []string{"HOSTNAME=" + hostname}, spec.Process.Env)
+	p.Env = container.MergeEnv(p.Env, image.Env, []string{"HOSTNAME=" + hostname}, spec.Process.Env)
 	if p.Terminal {
-		p.Env = environment([]string{"TERM=xterm"}, p.Env)
+		p.Env = container.MergeEnv([]string{"TERM=xterm"}, p.Env)
 	}
 	if spec.Process.Umask != "" {
 		mask, err := strconv.ParseUint(spec.Process.Umask, 8, 32)
@@ -78,24 +78,6 @@ func argv(p holdfast.Process, image v1.Config) []string {
 		command = p.Command
 	}
 	return slices.Concat(entrypoint, command)
-}
-
-// environment merges lists of NAME=value; later ones win, order of first appearance is kept.
-func environment(lists ...[]string) []string {
-	var merged []string
-	at := map[string]int{}
-	for _, list := range lists {
-		for _, entry := range list {
-			name, _, _ := strings.Cut(entry, "=")
-			if i, ok := at[name]; ok {
-				merged[i] = entry
-				continue
-			}
-			at[name] = len(merged)
-			merged = append(merged, entry)
-		}
-	}
-	return merged
 }
 
 func setSecurity(oci *specs.Spec, spec *holdfast.Spec) error {

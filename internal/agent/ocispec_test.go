@@ -9,6 +9,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/opencontainers/runtime-spec/specs-go"
 
+	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -72,7 +73,7 @@ func TestEmptyPartsOfAUserAreTheImages(t *testing.T) {
 }
 
 func TestEnvironmentLaterWins(t *testing.T) {
-	got := environment([]string{"A=1", "B=1"}, []string{"B=2", "C=2"}, []string{"A=3"})
+	got := container.MergeEnv([]string{"A=1", "B=1"}, []string{"B=2", "C=2"}, []string{"A=3"})
 	if want := []string{"A=3", "B=2", "C=2"}; !slices.Equal(got, want) {
 		t.Fatalf("got %q, want %q", got, want)
 	}

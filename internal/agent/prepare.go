@@ -48,7 +48,7 @@ func (t *task) prepareConfig(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	t.oci.Process.Env = environment(t.oci.Process.Env, env)
+	t.oci.Process.Env = container.MergeEnv(t.oci.Process.Env, env)
 	return nil
 }
 

@@ -3,12 +3,12 @@ package subprocess
 import (
 	"fmt"
 	"os/exec"
-	"runtime"
 	"unsafe"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/container/seccomp"
 )
 
@@ -20,19 +20,15 @@ func StartConfined(cmd *exec.Cmd) error {
 	if err != nil {
 		return err
 	}
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread() // never unlocked: the thread is confined like the child, and exits with this goroutine
-		err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-		if err == nil {
-			err = loadFilter(filter, flags)
+	return kernel.OnThread(func() error { // the thread is confined like the child
+		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+			return err
 		}
-		if err == nil {
-			err = cmd.Start()
+		if err := loadFilter(filter, flags); err != nil {
+			return err
 		}
-		started <- err
-	}()
-	return <-started
+		return cmd.Start()
+	})
 }
 
 // noRawSockets denies raw and packet sockets, and io_uring, which can create sockets that seccomp

@@ -3,7 +3,7 @@
 // even if the container changes them concurrently (CVE-2018-15664). It never executes anything from
 // the container (CVE-2019-14271).
 //
-// May import only package holdfast, sys/openat and libraries.
+// May import only package holdfast, container/kernel, sys/openat and libraries.
 package archive
 
 import (
@@ -11,11 +11,11 @@ import (
 	"fmt"
 	"os"
 	"path"
-	"runtime"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/sys/openat"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -71,16 +71,12 @@ func (r *Root) asContainer(work func() error) error {
 	if r.ids == 0 {
 		return work()
 	}
-	done := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread() // never unlocked
+	return kernel.OnThread(func() error {
 		if err := becomeOwner(int(r.ids)); err != nil {
-			done <- err
-			return
+			return err
 		}
-		done <- work()
-	}()
-	return <-done
+		return work()
+	})
 }
 
 // becomeOwner sets the calling thread's file system IDs and restores the capabilities that this

@@ -5,24 +5,17 @@ package native
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
-
-var capNames = []string{
-	"CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP",
-	"LINUX_IMMUTABLE", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER",
-	"SYS_MODULE", "SYS_RAWIO", "SYS_CHROOT", "SYS_PTRACE", "SYS_PACCT", "SYS_ADMIN", "SYS_BOOT", "SYS_NICE",
-	"SYS_RESOURCE", "SYS_TIME", "SYS_TTY_CONFIG", "MKNOD", "LEASE", "AUDIT_WRITE", "AUDIT_CONTROL", "SETFCAP",
-	"MAC_OVERRIDE", "MAC_ADMIN", "SYSLOG", "WAKE_ALARM", "BLOCK_SUSPEND", "AUDIT_READ", "PERFMON", "BPF",
-	"CHECKPOINT_RESTORE",
-}
 
 const allCaps = 1<<41 - 1
 
@@ -57,37 +50,13 @@ func parseCaps(c *specs.LinuxCapabilities, available uint64) (sets capSets, err 
 
 func capMask(names []string) (mask uint64, err error) {
 	for _, name := range names {
-		bit, ok := capBit(name)
-		if !ok {
+		bit := slices.Index(container.AllCapabilities, "CAP_"+strings.TrimPrefix(strings.ToUpper(name), "CAP_"))
+		if bit < 0 {
 			return 0, holdfast.Errorf(holdfast.ErrInvalid, "capability %q: no such capability", name)
 		}
 		mask |= 1 << bit
 	}
 	return mask, nil
-}
-
-func capBit(name string) (int, bool) {
-	name = strings.TrimPrefix(strings.ToUpper(name), "CAP_")
-	for i, n := range capNames {
-		if n == name {
-			return i, true
-		}
-	}
-	return 0, false
-}
-
-// ownBounding is the bounding set of this process.
-func ownBounding() (uint64, error) {
-	status, err := os.ReadFile("/proc/self/status")
-	if err != nil {
-		return 0, fmt.Errorf("read own capabilities: %w", err)
-	}
-	for line := range strings.Lines(string(status)) {
-		if hex, ok := strings.CutPrefix(line, "CapBnd:"); ok {
-			return strconv.ParseUint(strings.TrimSpace(hex), 16, 64)
-		}
-	}
-	return 0, fmt.Errorf("read own capabilities: no CapBnd line")
 }
 
 // dropBounding permanently drops all capabilities outside sets.bounding.
@@ -115,7 +84,7 @@ func (p *program) setCaps(sets capSets) {
 	}
 	p.do("set capabilities", unix.SYS_CAPSET, p.bytes(header), p.bytes(data))
 	p.do("clear ambient capabilities", unix.SYS_PRCTL, unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0).Flags = initproc.IgnoreError
-	for bit := range capNames {
+	for bit := range container.AllCapabilities {
 		if sets.ambient&(1<<bit) != 0 {
 			p.do("raise ambient capability", unix.SYS_PRCTL, unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_RAISE, bit, 0, 0)
 		}

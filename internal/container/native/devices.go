@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -162,7 +163,7 @@ func maskOne(target, null int, empty *int, nullUsed *bool) error {
 	if *empty >= 0 {
 		return attachCopy(*empty, target)
 	}
-	fd, err := newFS("tmpfs", unix.MOUNT_ATTR_RDONLY, "size", "0k", "nr_inodes", "2", "mode", "755")
+	fd, err := kernel.NewFS("tmpfs", unix.MOUNT_ATTR_RDONLY, "size", "0k", "nr_inodes", "2", "mode", "755")
 	if err != nil {
 		return err
 	}

@@ -14,5 +14,5 @@
 // layers (5.19).
 //
 // May import only package holdfast, sys/{durable,openat,pidfd}, container,
-// container/{apparmor,cgroup,children,passwd,seccomp,stdio,watch}, its own sub-packages and libraries.
+// container/{apparmor,cgroup,children,kernel,passwd,seccomp,stdio,watch}, its own sub-packages and libraries.
 package native

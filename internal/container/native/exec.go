@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
-	"strings"
 	"sync"
 	"syscall"
 
@@ -61,7 +59,7 @@ func (r *Runtime) exec(c *ctr, spec container.ExecSpec) (container.Exec, error) 
 	closeAll(ends)
 	if err != nil {
 		files.Close()
-		return nil, specError(err)
+		return nil, container.SpecError(err)
 	}
 	r.addExec(p)
 	return stdio.NewExec(files, p), nil
@@ -104,12 +102,12 @@ func (r *Runtime) execLaunch(c *ctr, spec container.ExecSpec, root rooted) (*lau
 	} else if !c.record.Hold {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "no command")
 	}
-	proc.Env = mergeEnv(proc.Env, spec.Env)
+	proc.Env = container.MergeEnv(proc.Env, spec.Env)
 	if spec.WorkingDir != "" {
 		proc.Cwd = spec.WorkingDir
 	}
 	if spec.Privileged {
-		all := slices.Clone(capNames)
+		all := container.AllCapabilities
 		proc.Capabilities = &specs.LinuxCapabilities{Bounding: all, Effective: all, Permitted: all}
 		proc.NoNewPrivileges, proc.ApparmorProfile, filter = false, "", nil
 	}
@@ -125,21 +123,6 @@ func (r *Runtime) execLaunch(c *ctr, spec container.ExecSpec, root rooted) (*lau
 		return nil, err
 	}
 	return l, l.setHome(root)
-}
-
-// mergeEnv returns base with the entries of more added, replacing those of the same name.
-func mergeEnv(base, more []string) []string {
-	merged := slices.Clone(base)
-	for _, entry := range more {
-		name, _, _ := strings.Cut(entry, "=")
-		i := slices.IndexFunc(merged, func(e string) bool { return strings.HasPrefix(e, name+"=") })
-		if i < 0 {
-			merged = append(merged, entry)
-		} else {
-			merged[i] = entry
-		}
-	}
-	return merged
 }
 
 // execStreams creates pipes or a terminal. ends are the process's stdin, stdout and stderr.

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/sys/loopdev"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -67,10 +68,10 @@ func (im *images) use(file string) (*imageMount, error) {
 func (im *images) mount(file string, id imageID, f *os.File) (*imageMount, error) {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%+v", id))
 	m := &imageMount{id: id, point: filepath.Join(im.dir, hex.EncodeToString(sum[:8]))}
-	fd, err := newFS("erofs", unix.MOUNT_ATTR_RDONLY, "source", fdPath(int(f.Fd())), "ro", "")
+	fd, err := kernel.NewFS("erofs", unix.MOUNT_ATTR_RDONLY, "source", fdPath(int(f.Fd())), "ro", "")
 	if errors.Is(err, unix.ENOTBLK) { // before Linux 6.12 a file needs a loop device
 		if m.loop, err = loopdev.Attach(f, unix.LO_FLAGS_READ_ONLY, 0); err == nil {
-			fd, err = newFS("erofs", unix.MOUNT_ATTR_RDONLY, "source", m.loop.Name(), "ro", "")
+			fd, err = kernel.NewFS("erofs", unix.MOUNT_ATTR_RDONLY, "source", m.loop.Name(), "ro", "")
 		}
 	}
 	if err != nil {

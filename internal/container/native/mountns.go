@@ -4,10 +4,11 @@ package native
 
 import (
 	"fmt"
-	"runtime"
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/container/kernel"
 )
 
 // nsThreads is a pool of threads that run functions in containers' mount namespaces.
@@ -59,27 +60,8 @@ func (v *nsThreads) withMountNS(namespace int, do func() error) error {
 	return <-done
 }
 
-// onSpareThread runs do on a locked thread and never unlocks it, so that Go terminates the thread
-// afterwards. Call it in a new goroutine. It avoids the main thread, which Go does not terminate
-// and which /proc/self refers to.
-func onSpareThread(do func()) {
-	runtime.LockOSThread()
-	if unix.Gettid() == unix.Getpid() {
-		defer runtime.UnlockOSThread()
-		other := make(chan struct{})
-		go func() {
-			runtime.LockOSThread() // gets another thread, since the main one is locked
-			close(other)
-			do()
-		}()
-		<-other
-		return
-	}
-	do()
-}
-
 // work runs job and later jobs on a dedicated thread.
-func (v *nsThreads) work(job nsJob) { onSpareThread(func() { v.serve(job) }) }
+func (v *nsThreads) work(job nsJob) { kernel.OnSpareThread(func() { v.serve(job) }) }
 
 func (v *nsThreads) serve(job nsJob) {
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {

@@ -20,7 +20,7 @@ type mountOptions struct {
 	propagation     uint64         // 0: private
 	propagateTree   bool
 	idmap, noidmap  bool     // require or disable ID mapping; see container.NoIDMap
-	fs              []string // pairs for newFS
+	fs              []string // pairs for kernel.NewFS
 }
 
 type attrChange struct{ set, clear uint64 }

@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -69,7 +70,7 @@ func (m *detachedMount) make(b *box, userNS int) (err error) {
 	case m.spec.Type == "cgroup" || m.spec.Type == "cgroup2":
 		err = m.makeCgroup(b)
 	default:
-		if m.fd, err = newFS(m.spec.Type, int(m.opt.own.Attr_set), m.fsOptions(int(b.sandbox.UIDs))...); errors.Is(err, unix.ENODEV) {
+		if m.fd, err = kernel.NewFS(m.spec.Type, int(m.opt.own.Attr_set), m.fsOptions(int(b.sandbox.UIDs))...); errors.Is(err, unix.ENODEV) {
 			err = holdfast.Errorf(holdfast.ErrUnsupported, "%w", err)
 		}
 	}
@@ -178,7 +179,7 @@ func (m *detachedMount) makeCgroup(b *box) (err error) {
 		return setAttr(m.fd, m.opt.own, false)
 	}
 	attrs := int(m.opt.own.Attr_set &^ unix.MOUNT_ATTR_RDONLY) // writable until its directories exist
-	if m.fd, err = newFS("tmpfs", attrs, m.ownerOptions(b)...); err != nil {
+	if m.fd, err = kernel.NewFS("tmpfs", attrs, m.ownerOptions(b)...); err != nil {
 		return err
 	}
 	m.parts = map[string]int{}

@@ -113,8 +113,8 @@ func TestParseCaps(t *testing.T) {
 	if _, err := parseCaps(&specs.LinuxCapabilities{Permitted: []string{"CAP_EVERYTHING"}}, allCaps); !errors.Is(err, holdfast.ErrInvalid) {
 		t.Errorf("no such capability: %v", err)
 	}
-	if len(capNames) != unix.CAP_LAST_CAP+1 {
-		t.Errorf("%d names of %d capabilities", len(capNames), unix.CAP_LAST_CAP+1)
+	if len(container.AllCapabilities) != unix.CAP_LAST_CAP+1 {
+		t.Errorf("%d names of %d capabilities", len(container.AllCapabilities), unix.CAP_LAST_CAP+1)
 	}
 }
 

@@ -7,17 +7,17 @@ import (
 	"fmt"
 	"os"
 	"path"
-	"slices"
 	"strings"
 	"unsafe"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 	"github.com/holdfast/holdfast/internal/container/passwd"
-	"github.com/holdfast/holdfast/pkg/holdfast"
+	"github.com/holdfast/holdfast/internal/container/seccomp"
 )
 
 // launch fully describes a container process before it is created.
@@ -228,8 +228,13 @@ func appendUint32(b []byte, list ...uint32) []byte {
 
 // newLaunch converts an OCI process. Unsupported settings are an error.
 func (r *Runtime) newLaunch(proc *specs.Process, filter *specs.LinuxSeccomp, userNS bool) (*launch, error) {
-	if err := checkProcess(proc); err != nil {
+	if err := container.CheckProcess(proc); err != nil {
 		return nil, err
+	}
+	if proc.ApparmorProfile != "" {
+		if err := new(apparmor.Node).Check(proc.ApparmorProfile); err != nil {
+			return nil, err
+		}
 	}
 	l := &launch{
 		args: proc.Args, env: proc.Env, cwd: path.Clean("/" + proc.Cwd), umask: -1, noNewPriv: proc.NoNewPrivileges,
@@ -250,30 +255,6 @@ func (r *Runtime) newLaunch(proc *specs.Process, filter *specs.LinuxSeccomp, use
 	if l.rlimits, err = parseRlimits(proc.Rlimits); err != nil {
 		return nil, err
 	}
-	l.filter, l.filterArg, err = compileFilter(filter)
+	l.filter, l.filterArg, err = seccomp.Compile(filter)
 	return l, err
-}
-
-func checkProcess(proc *specs.Process) error {
-	switch {
-	case proc == nil || len(proc.Args) == 0 || proc.Args[0] == "":
-		return holdfast.Errorf(holdfast.ErrInvalid, "process has no arguments")
-	case !path.IsAbs(proc.Cwd):
-		return holdfast.Errorf(holdfast.ErrInvalid, "working directory %q is not absolute", proc.Cwd)
-	case proc.SelinuxLabel != "":
-		return holdfast.Errorf(holdfast.ErrUnsupported, "process: SELinux labels are not supported")
-	case proc.Scheduler != nil || proc.IOPriority != nil || proc.ExecCPUAffinity != nil:
-		return holdfast.Errorf(holdfast.ErrUnsupported, "process: scheduler, I/O priority and CPU affinity are not supported")
-	case proc.User.Username != "":
-		return holdfast.Errorf(holdfast.ErrUnsupported, "process: Windows user names are not supported")
-	}
-	for _, s := range slices.Concat(proc.Args, proc.Env) {
-		if strings.ContainsRune(s, 0) {
-			return holdfast.Errorf(holdfast.ErrInvalid, "process: an argument or environment variable contains a NUL byte")
-		}
-	}
-	if proc.ApparmorProfile == "" {
-		return nil
-	}
-	return new(apparmor.Node).Check(proc.ApparmorProfile)
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/sys/openat"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -76,18 +77,16 @@ func (r rooted) create(do func() error) error {
 	if err := do(); !errors.Is(err, unix.EOVERFLOW) {
 		return err
 	}
-	done := make(chan error)
-	go onSpareThread(func() {
+	return kernel.OnThread(func() error {
 		const keepCapabilities = 1 << 2 // SECBIT_NO_SETUID_FIXUP
 		err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Prctl(unix.PR_SET_SECUREBITS, keepCapabilities, 0, 0, 0),
 			unix.Setfsgid(r.owner), unix.Setfsuid(r.owner))
-		if err == nil {
-			unix.Umask(0)
-			err = do()
+		if err != nil {
+			return err
 		}
-		done <- err
+		unix.Umask(0)
+		return do()
 	})
-	return <-done
 }
 
 // mkfile opens the file p with O_PATH, creating an empty one if necessary.

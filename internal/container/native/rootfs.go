@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -26,20 +26,27 @@ type rootfs struct {
 // descriptor for the container's user namespace, or -1.
 func (r *Runtime) makeRootfs(spec container.Rootfs, dir string, userNS int) (_ int, image *imageMount, err error) {
 	fs := &rootfs{dir: r.images.dir}
-	defer fs.close()
+	defer func() {
+		fs.close()
+		if err != nil {
+			r.dropImage(fs.image)
+		}
+	}()
 	if err := r.openLayers(fs, spec, userNS); err != nil {
 		return -1, nil, err
 	}
 	upper, work, err := openUpper(dir, fs.layers[0])
 	if err != nil {
-		r.dropImage(fs.image)
 		return -1, nil, err
 	}
 	defer unix.Close(upper)
 	defer unix.Close(work)
-	fd, err := newOverlay(fs.layers, upper, work)
+	var layers []string
+	for _, fd := range fs.layers {
+		layers = append(layers, fdPath(fd))
+	}
+	fd, err := kernel.NewOverlay(layers, fdPath(upper), fdPath(work))
 	if err != nil {
-		r.dropImage(fs.image)
 		return -1, nil, err
 	}
 	return fd, fs.image, nil
@@ -55,20 +62,18 @@ func (r *Runtime) dropImage(m *imageMount) {
 }
 
 func (r *Runtime) openLayers(fs *rootfs, spec container.Rootfs, userNS int) (err error) {
-	defer func() {
-		if err != nil {
-			r.dropImage(fs.image)
-		}
-	}()
-	var sources []int
+	if err := spec.Check(); err != nil {
+		return err
+	}
 	if spec.EROFS != "" {
-		if len(spec.Dirs) > 0 {
-			return holdfast.Errorf(holdfast.ErrInvalid, "rootfs: specify an image file or directories, not both")
-		}
 		if fs.image, err = r.images.use(spec.EROFS); err != nil {
 			return err
 		}
-		sources = append(sources, fs.image.root)
+		fd, err := unix.FcntlInt(uintptr(fs.image.root), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return fmt.Errorf("open image: %w", err)
+		}
+		fs.layers = append(fs.layers, fd)
 	}
 	for _, d := range spec.Dirs {
 		fd, err := unix.Open(d, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -76,36 +81,19 @@ func (r *Runtime) openLayers(fs *rootfs, spec container.Rootfs, userNS int) (err
 			return holdfast.Errorf(holdfast.ErrInvalid, "open layer %s: %w", d, err)
 		}
 		fs.layers = append(fs.layers, fd)
-		sources = append(sources, fd)
-	}
-	if len(sources) == 0 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "rootfs: no image file and no directory")
 	}
 	if userNS < 0 {
-		return fs.plainImage()
-	}
-	mapped := fs.layers[:0:0]
-	for _, source := range sources {
-		fd, err := fs.mapLayer(source, userNS)
-		if err != nil {
-			closeAll(mapped)
-			return fmt.Errorf("map ids of layer: %w", err)
-		}
-		mapped = append(mapped, fd)
-	}
-	closeAll(fs.layers)
-	fs.layers = mapped
-	return nil
-}
-
-// plainImage adds a descriptor of the image file's mount as the only layer.
-func (fs *rootfs) plainImage() error {
-	if fs.image == nil {
 		return nil
 	}
-	fd, err := unix.FcntlInt(uintptr(fs.image.root), unix.F_DUPFD_CLOEXEC, 0)
-	fs.layers = append(fs.layers, fd)
-	return err
+	for i, source := range fs.layers {
+		fd, err := fs.mapLayer(source, userNS)
+		if err != nil {
+			return fmt.Errorf("map ids of layer: %w", err)
+		}
+		unix.Close(source)
+		fs.layers[i] = fd
+	}
+	return nil
 }
 
 // mapLayer returns a clone of source's mount, ID-mapped to userNS.
@@ -167,22 +155,4 @@ func openUpper(dir string, lower int) (upper, work int, err error) {
 		return -1, -1, fmt.Errorf("open writable layer: %w", err)
 	}
 	return upper, work, nil
-}
-
-// newOverlay creates the overlay. It is volatile, which skips syncs, because the writable layer is
-// never read after a crash.
-func newOverlay(layers []int, upper, work int) (int, error) {
-	options := []string{"upperdir", fdPath(upper), "workdir", fdPath(work), "volatile", "", "source", "overlay"}
-	paths := make([]string, len(layers))
-	for i, fd := range layers {
-		paths[i] = fdPath(fd)
-	}
-	const longest = 255 // maximum length of an option value
-	if all := strings.Join(paths, ":"); len(all) <= longest {
-		return newFS("overlay", 0, append(options, "lowerdir", all)...)
-	}
-	for _, p := range paths { // Linux 6.5
-		options = append(options, "lowerdir+", p)
-	}
-	return newFS("overlay", 0, options...)
 }

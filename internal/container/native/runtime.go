@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/container/watch"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -85,19 +86,15 @@ func New(cfg Config) (*Runtime, error) {
 func (r *Runtime) open() (err error) {
 	r.zygote.children, r.zygote.sock, r.lockFD, r.fdStore.runtime = r.cfg.Children, -1, -1, r
 	if r.cfg.BootID == "" {
-		id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-		if err != nil {
-			return fmt.Errorf("read boot id: %w", err)
+		if r.cfg.BootID, err = kernel.BootID(); err != nil {
+			return err
 		}
-		r.cfg.BootID = strings.TrimSpace(string(id))
 	}
 	if err := r.makeDirs(); err != nil {
 		return err
 	}
 	inherited() // raise rlimits before the zygote inherits them
-	if r.bounding, err = ownBounding(); err != nil {
-		return err
-	}
+	r.bounding = kernel.BoundingSet()
 	if r.lastCap, err = lastCap(); err != nil {
 		return err
 	}

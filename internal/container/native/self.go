@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/container/kernel"
 )
 
 // selfImage is this binary in a form that cannot be overwritten through /proc/<pid>/exe
@@ -48,7 +50,7 @@ func overlaySelf(empty string) (*selfImage, error) {
 		defer unix.Close(dir)
 		layers = append(layers, fdPath(dir))
 	}
-	fd, err := newFS("overlay", unix.MOUNT_ATTR_RDONLY|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID, "lowerdir", strings.Join(layers, ":"))
+	fd, err := kernel.NewFS("overlay", unix.MOUNT_ATTR_RDONLY|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID, "lowerdir", strings.Join(layers, ":"))
 	if err != nil {
 		return nil, err
 	}

@@ -11,9 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
-	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
@@ -115,7 +113,7 @@ func (s *starting) build() error {
 	if err := s.make(); err != nil {
 		return err
 	}
-	if err := s.r.nsThreads.withMountNS(s.box.mnt, func() error { return specError(s.assemble()) }); err != nil {
+	if err := s.r.nsThreads.withMountNS(s.box.mnt, func() error { return container.SpecError(s.assemble()) }); err != nil {
 		return err
 	}
 	return s.limits.apply(s.box)
@@ -124,7 +122,7 @@ func (s *starting) build() error {
 // parseSpec validates and converts the whole spec before anything is created.
 func (s *starting) parseSpec() (err error) {
 	oci := s.spec.OCI
-	if err := checkSpec(oci); err != nil {
+	if err := container.CheckOCI(oci); err != nil {
 		return err
 	}
 	userNS := s.box.sandbox.UIDs != 0
@@ -166,7 +164,7 @@ func (s *starting) make() (err error) {
 // makeParts creates the mounts and streams, which do not need the root file system.
 func (s *starting) makeParts(userNS int) (err error) {
 	if s.mounts, err = makeMounts(s.spec.OCI.Mounts, s.box, userNS); err != nil {
-		return specError(err)
+		return container.SpecError(err)
 	}
 	if s.null, err = nullMount(); err != nil {
 		return err
@@ -257,12 +255,6 @@ func pivot(root int, propagation string) error {
 	return setAttr(root, unix.MountAttr{Propagation: propagations[propagation[1:]]}, true)
 }
 
-// validPropagation reports whether p is empty or a name in propagations, optionally prefixed with
-// "r" for recursive.
-func validPropagation(p string) bool {
-	return p == "" || propagations[p] != 0 || p[0] == 'r' && propagations[p[1:]] != 0
-}
-
 // lookUp resolves who and groups in the container's /etc/passwd and /etc/group, and sets l.user. An
 // empty who keeps the current IDs.
 func (l *launch) lookUp(root rooted, who string, groups []string) (err error) {
@@ -311,55 +303,7 @@ func (s *starting) run() (container.Status, error) {
 		err = errors.New("unexpected response from the process")
 	}
 	if err != nil {
-		return container.Status{}, specError(err)
+		return container.Status{}, container.SpecError(err)
 	}
 	return s.r.started(s), nil
-}
-
-// specError maps errnos caused by a bad spec to ErrInvalid, since a retry would fail too.
-func specError(err error) error {
-	var errno syscall.Errno
-	if holdfast.KindOf(err) != nil || !errors.As(err, &errno) {
-		return err
-	}
-	switch errno {
-	case unix.ENOENT, unix.ENOTDIR, unix.EACCES, unix.ENOEXEC, unix.E2BIG, unix.ELOOP, unix.EISDIR, unix.ENAMETOOLONG, unix.EINVAL, unix.EROFS:
-		return holdfast.Errorf(holdfast.ErrInvalid, "%w", err)
-	}
-	return err
-}
-
-func checkSpec(oci *specs.Spec) error {
-	unsupported := func(what string) error {
-		return holdfast.Errorf(holdfast.ErrUnsupported, "OCI config: %s", what)
-	}
-	if oci == nil || oci.Linux == nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "OCI config has no linux section")
-	}
-	l := oci.Linux
-	switch {
-	case oci.Windows != nil || oci.Solaris != nil || oci.VM != nil || oci.ZOS != nil || oci.FreeBSD != nil:
-		return unsupported("sections for other platforms are not supported")
-	case len(l.Namespaces) > 0:
-		return unsupported("namespaces: the sandbox has its own")
-	case !validPropagation(l.RootfsPropagation):
-		return holdfast.Errorf(holdfast.ErrInvalid, "OCI config: invalid rootfsPropagation %q", l.RootfsPropagation)
-	case oci.Hooks != nil:
-		return unsupported("hooks")
-	case len(l.UIDMappings) > 0 || len(l.GIDMappings) > 0:
-		return unsupported("id mappings: the sandbox has its own")
-	case l.CgroupsPath != "":
-		return unsupported("cgroupsPath: the sandbox has its own")
-	case l.MountLabel != "":
-		return unsupported("mountLabel")
-	case l.IntelRdt != nil:
-		return unsupported("intelRdt")
-	case l.Personality != nil:
-		return unsupported("personality")
-	case len(l.TimeOffsets) > 0:
-		return unsupported("timeOffsets")
-	case len(l.NetDevices) > 0:
-		return unsupported("netDevices")
-	}
-	return nil
 }

@@ -4,10 +4,8 @@ package native
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -22,52 +20,6 @@ func ignoreEINTR[T any](call func() (T, error)) (T, error) {
 			return v, err
 		}
 	}
-}
-
-// newFS creates a detached mount of a new file system. options are name and value pairs; a flag has
-// an empty value.
-func newFS(kind string, attrs int, options ...string) (int, error) {
-	fs, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
-	if err != nil {
-		return -1, fmt.Errorf("open file system %s: %w", kind, err)
-	}
-	defer unix.Close(fs)
-	for i := 0; i < len(options); i += 2 {
-		name, value := options[i], options[i+1]
-		if value == "" {
-			err = unix.FsconfigSetFlag(fs, name)
-		} else {
-			err = unix.FsconfigSetString(fs, name, value)
-		}
-		if err != nil {
-			return -1, fmt.Errorf("set %s option %s=%s: %w", kind, name, value, withKernelLog(fs, err))
-		}
-	}
-	if err := unix.FsconfigCreate(fs); err != nil {
-		return -1, fmt.Errorf("create file system %s: %w", kind, withKernelLog(fs, err))
-	}
-	fd, err := unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attrs)
-	if err != nil {
-		return -1, fmt.Errorf("mount %s: %w", kind, withKernelLog(fs, err))
-	}
-	return fd, nil
-}
-
-// withKernelLog appends the kernel's messages for the file system context fs to err.
-func withKernelLog(fs int, err error) error {
-	var desc []string
-	buf := make([]byte, 512)
-	for len(desc) < 4 {
-		n, e := unix.Read(fs, buf)
-		if e != nil || n <= 0 {
-			break
-		}
-		desc = append(desc, strings.TrimSpace(strings.TrimPrefix(string(buf[:n]), "e ")))
-	}
-	if len(desc) == 0 {
-		return err
-	}
-	return fmt.Errorf("%w (%s)", err, strings.Join(desc, "; "))
 }
 
 // cloneTree returns a detached clone of the mount at path, relative to dir.

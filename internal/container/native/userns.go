@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 // userNSProbe detects kernel support for user namespaces and overlays of ID-mapped layers. A failed
@@ -56,25 +58,7 @@ func (r *Runtime) tryUserNS() error {
 			return err
 		}
 	}
-	lower := filepath.Join(dir, "lower")
-	fs := &rootfs{dir: r.images.dir}
-	defer fs.close()
-	source, err := unix.Open(lower, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(source)
-	mapped, err := fs.mapLayer(source, userNS)
-	if err != nil {
-		return err
-	}
-	fs.layers = []int{mapped}
-	upper, work, err := openUpper(dir, mapped)
-	if err != nil {
-		return err
-	}
-	defer closeAll([]int{upper, work})
-	overlay, err := newOverlay(fs.layers, upper, work)
+	overlay, _, err := r.makeRootfs(container.Rootfs{Dirs: []string{filepath.Join(dir, "lower")}}, dir, userNS)
 	if err != nil {
 		return err
 	}

@@ -58,10 +58,7 @@ func (r *Runtime) writeBundle(b *box) error {
 	config.Process = &process
 	readonly := config.Root != nil && config.Root.Readonly
 	config.Root = &specs.Root{Path: b.path(r, "rootfs"), Readonly: readonly}
-	linux := specs.Linux{}
-	if config.Linux != nil {
-		linux = *config.Linux
-	}
+	linux := *config.Linux
 	linux.CgroupsPath = path.Join(r.cfg.CgroupParent, b.Status.ID)
 	linux.Namespaces = namespaces(b)
 	linux.Resources = withDevices(linux.Resources)

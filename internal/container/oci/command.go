@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -123,7 +124,7 @@ func (r *Runtime) begin(cmd *exec.Cmd) error {
 	if !r.hideCgroup2 {
 		return cmd.Start()
 	}
-	return onThread(func() error {
+	return kernel.OnThread(func() error {
 		if err := hideUnified(); err != nil {
 			return err
 		}

@@ -73,9 +73,3 @@ func (c *console) close() {
 	}
 	os.RemoveAll(filepath.Clean(c.name)) //nolint:errcheck // an empty directory may stay behind at worst
 }
-
-// bounded reports whether capability n is in this process's bounding set.
-func bounded(n int) bool {
-	ok, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
-	return err == nil && ok == 1
-}

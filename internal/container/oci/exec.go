@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -163,7 +164,7 @@ func (r *Runtime) writeProcess(b *box, spec container.ExecSpec, file string) err
 	}
 	p := config.Process
 	p.Args, p.Terminal, p.ConsoleSize = spec.Args, spec.TTY, nil
-	p.Env = mergeEnv(p.Env, spec.Env)
+	p.Env = container.MergeEnv(p.Env, spec.Env)
 	if spec.WorkingDir != "" {
 		p.Cwd = spec.WorkingDir
 	}
@@ -192,28 +193,13 @@ func (r *Runtime) writeProcess(b *box, spec container.ExecSpec, file string) err
 // ownCapabilities returns this process's bounding set, which is the most it can grant.
 func ownCapabilities() []string {
 	var all []string
-	for n, name := range capabilityOrder {
-		if bounded(n) {
+	own := kernel.BoundingSet()
+	for n, name := range container.AllCapabilities {
+		if own&(1<<n) != 0 {
 			all = append(all, name)
 		}
 	}
 	return all
-}
-
-// mergeEnv returns env with the variables of more added, replacing those of the same name.
-func mergeEnv(env, more []string) []string {
-	out := append([]string(nil), env...)
-	for _, e := range more {
-		name, _, _ := strings.Cut(e, "=")
-		kept := out[:0:0]
-		for _, o := range out {
-			if !strings.HasPrefix(o, name+"=") {
-				kept = append(kept, o)
-			}
-		}
-		out = append(kept, e)
-	}
-	return out
 }
 
 func (r *Runtime) execPipes(ctx context.Context, b *box, p *process, c command, _ container.ExecSpec) error {

@@ -25,7 +25,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -34,6 +33,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/children"
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/container/watch"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -81,11 +81,9 @@ func (c *Config) Validate() error {
 		}
 	}
 	if c.BootID == "" {
-		id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-		if err != nil {
-			return fmt.Errorf("read boot id: %w", err)
+		if c.BootID, err = kernel.BootID(); err != nil {
+			return err
 		}
-		c.BootID = strings.TrimSpace(string(id))
 	}
 	if c.Children == nil {
 		c.Children = &children.Set{}

@@ -9,12 +9,12 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"runtime"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -75,7 +75,7 @@ func bindNet(from, path string) error {
 	if from != "" {
 		return bindFile(from, path)
 	}
-	err = onThread(func() error {
+	err = kernel.OnThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return err
 		}
@@ -88,22 +88,6 @@ func bindNet(from, path string) error {
 		return fmt.Errorf("create network namespace: %w", err)
 	}
 	return nil
-}
-
-// onThread runs f on a disposable thread, so that f may change per-thread state. It avoids the main
-// thread, which Go does not terminate and which /proc/self refers to.
-func onThread(f func() error) error {
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread() // and never unlocked
-		if unix.Gettid() != unix.Getpid() {
-			done <- f()
-			return
-		}
-		defer runtime.UnlockOSThread()
-		done <- onThread(f) // gets another thread, since the main one is locked
-	}()
-	return <-done
 }
 
 func bindFile(from, to string) error {

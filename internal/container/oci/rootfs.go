@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -33,79 +35,32 @@ func (r *Runtime) mountRootfs(b *box) error {
 	if err := os.Chmod(b.path(r, "upper"), info.Mode()); err != nil {
 		return fmt.Errorf("create root file system: %w", err)
 	}
-	return overlay(layers, b.path(r, "upper"), b.path(r, "work"), b.path(r, "rootfs"))
-}
-
-// layers returns the image's directories, uppermost first.
-func (r *Runtime) layers(b *box) ([]string, error) {
-	image := b.Spec.Rootfs
-	switch {
-	case image.EROFS != "" && len(image.Dirs) > 0:
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "rootfs: specify an image file or directories, not both")
-	case image.EROFS != "":
-		point := b.path(r, "image")
-		err := unix.Mount(image.EROFS, point, "erofs", unix.MS_RDONLY, "")
-		if errors.Is(err, unix.ENOTBLK) {
-			return nil, holdfast.Errorf(holdfast.ErrUnsupported, "mount image %s: this kernel mounts image files from devices only", image.EROFS)
-		}
-		if err != nil {
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "mount image %s: %w", image.EROFS, err)
-		}
-		return []string{point}, nil
-	case len(image.Dirs) == 0:
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "rootfs: no image file and no directory")
-	}
-	return image.Dirs, nil
-}
-
-// overlay mounts an overlay with the new mount API. Options are passed separately, so a path cannot
-// inject another option and the total is not limited to one page.
-func overlay(layers []string, upper, work, target string) error {
-	fd, err := unix.Fsopen("overlay", unix.FSOPEN_CLOEXEC)
+	overlay, err := kernel.NewOverlay(layers, b.path(r, "upper"), b.path(r, "work"))
 	if err != nil {
-		return fmt.Errorf("open overlay: %w", err)
+		return container.SpecError(err)
 	}
-	defer unix.Close(fd)
-	options := [][2]string{{"source", "overlay"}, {"upperdir", upper}, {"workdir", work}}
-	if all := joinLayers(layers); len(all) <= 255 { // maximum length of an option value
-		options = append(options, [2]string{"lowerdir", all})
-	} else {
-		for _, l := range layers { // Linux 6.5
-			options = append(options, [2]string{"lowerdir+", l})
-		}
-	}
-	for _, o := range options {
-		if err := unix.FsconfigSetString(fd, o[0], o[1]); err != nil {
-			return holdfast.Errorf(holdfast.ErrInvalid, "overlay %s=%s: %w", o[0], o[1], err)
-		}
-	}
-	return placeOverlay(fd, target)
-}
-
-func placeOverlay(fd int, target string) error {
-	if err := unix.FsconfigSetFlag(fd, "volatile"); err != nil {
-		return fmt.Errorf("overlay volatile: %w", err)
-	}
-	if err := unix.FsconfigCreate(fd); err != nil {
-		return fmt.Errorf("create overlay: %w", err)
-	}
-	mount, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, 0)
-	if err != nil {
-		return fmt.Errorf("create overlay: %w", err)
-	}
-	defer unix.Close(mount)
-	if err := unix.MoveMount(mount, "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+	defer unix.Close(overlay)
+	if err := unix.MoveMount(overlay, "", unix.AT_FDCWD, b.path(r, "rootfs"), unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return fmt.Errorf("mount overlay: %w", err)
 	}
 	return nil
 }
 
-func joinLayers(layers []string) string {
-	escaped := make([]string, len(layers))
-	for i, l := range layers {
-		escaped[i] = strings.NewReplacer(`\`, `\\`, `:`, `\:`).Replace(l)
+// layers returns the image's directories, uppermost first.
+func (r *Runtime) layers(b *box) ([]string, error) {
+	image := b.Spec.Rootfs
+	if err := image.Check(); err != nil || image.EROFS == "" {
+		return image.Dirs, err
 	}
-	return strings.Join(escaped, ":")
+	point := b.path(r, "image")
+	err := unix.Mount(image.EROFS, point, "erofs", unix.MS_RDONLY, "")
+	if errors.Is(err, unix.ENOTBLK) {
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "mount image %s: this kernel mounts image files from devices only", image.EROFS)
+	}
+	if err != nil {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "mount image %s: %w", image.EROFS, err)
+	}
+	return []string{point}, nil
 }
 
 // unmountRootfs undoes a complete or partial mountRootfs.

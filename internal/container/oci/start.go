@@ -68,9 +68,6 @@ func (r *Runtime) reserve(ctx context.Context, spec container.Spec) (*box, error
 	b.Spec = spec
 	b.Status = container.Status{ID: spec.ID, Phase: container.Running, Sandbox: sandbox.Status.Sandbox, Labels: spec.Labels}
 	err := check(spec)
-	if err == nil {
-		err = checkCapabilities(spec.OCI.Process.Capabilities)
-	}
 	if err == nil && r.boxes[spec.ID] != nil {
 		err = holdfast.Errorf(holdfast.ErrConflict, "container %s already exists", spec.ID)
 	}
