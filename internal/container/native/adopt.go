@@ -144,27 +144,19 @@ func (r *Runtime) removeAll(path string) {
 	}
 }
 
-// reopenStreams reopens the runtime's ends of a running container's streams. A stream that cannot
-// be reopened is lost, which the container does not notice.
-func (r *Runtime) reopenStreams(rec *record) *streams {
-	s := &streams{
-		dir: r.pipeDir(rec.Status.Sandbox.ID), ends: [3]int{-1, -1, -1}, log: stdio.NewLog(rec.Log, r.cfg.Now),
-		tty: r.fdStore.takeFile(rec.Slots.Terminal, "terminal"), stdin: r.fdStore.takeFile(rec.Slots.Stdin, "stdin"),
-	}
-	defer s.start()
-	open := func(stream *stdio.Stream, err error) *stdio.Stream {
-		if err != nil {
-			r.cfg.Log.Warn("output of adopted container is lost", "container", rec.Status.ID, "err", err)
-			return stdio.NoStream()
-		}
-		return stream
-	}
+// reopenStreams reopens the runtime's ends of a running container's streams.
+func (r *Runtime) reopenStreams(rec *record) (s *stdio.Streams) {
+	var err error
+	log := stdio.NewLog(rec.Log, r.cfg.Now)
 	if rec.Process.Terminal {
-		s.out = open(s.terminalOutput())
-		return s
+		s, err = stdio.OpenTerminal(r.fdStore.takeFile(rec.Slots.Terminal, "terminal"), log)
+	} else {
+		s, err = stdio.ReopenFIFOs(r.pipeDir(rec.Status.Sandbox.ID), r.fdStore.takeFile(rec.Slots.Stdin, "stdin"), log)
 	}
-	s.out = open(s.reopenOutput("stdout"))
-	s.err = open(s.reopenOutput("stderr"))
+	if err != nil {
+		r.cfg.Log.Warn("output of adopted container is lost", "container", rec.Status.ID, "err", err)
+	}
+	s.Start(nil, nil)
 	return s
 }
 

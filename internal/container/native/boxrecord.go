@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
@@ -55,12 +56,7 @@ func (r *Runtime) makeBoxDirs(b *box) error {
 			return fmt.Errorf("create sandbox directory: %w", err)
 		}
 	}
-	for _, name := range []string{"stdout", "stderr"} {
-		if err := makePipe(filepath.Join(pipes, name)); err != nil {
-			return err
-		}
-	}
-	return nil
+	return stdio.MakeFIFOs(pipes)
 }
 
 // makeUpper makes the directories of the writable layer.

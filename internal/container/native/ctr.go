@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/cgroup"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
@@ -19,7 +20,7 @@ type ctr struct {
 	id     string
 	cgroup *cgroup.Group
 	image  *imageMount    // nil if unused or released
-	io     *streams       // nil if adopted after it exited
+	io     *stdio.Streams // nil if adopted after it exited
 	done   chan struct{}  // closed once the exit status is on disk
 	freed  chan struct{}  // closed once everything but the record is released
 	proc   *pidfd.Process // the main process; nil if adopted after it exited
@@ -85,10 +86,11 @@ func (s *starting) record() error {
 // storeStreams puts the terminal and stdin descriptors in the fd store, so that they survive this
 // process.
 func (s *starting) storeStreams() error {
+	files := s.io.Files()
 	for _, kept := range []struct {
 		slot int
 		file *os.File
-	}{{s.slots.Terminal, s.io.tty}, {s.slots.Stdin, s.io.stdin}} {
+	}{{s.slots.Terminal, files.Terminal}, {s.slots.Stdin, files.Stdin}} {
 		if kept.file == nil {
 			continue
 		}
@@ -128,8 +130,8 @@ func (r *Runtime) started(s *starting) container.Status {
 		r.cfg.Log.Error("watch container", "container", c.id, "err", err)
 	}
 	s.box.child.pidfd = -1
-	s.io.redirect(r.cfg.Stdout, r.cfg.Stderr)
-	s.io.start()
+	s.ends.Close()
+	s.io.Start(r.cfg.Stdout, r.cfg.Stderr)
 	r.mu.Lock()
 	delete(r.claimed, c.id)
 	r.containers[c.id] = c
@@ -167,9 +169,8 @@ func (s *starting) close() {
 func (s *starting) abort() {
 	r := s.r
 	s.close()
-	if s.io != nil {
-		s.io.close()
-	}
+	s.ends.Close()
+	s.io.Close()
 	r.discard(s.box)
 	if err := r.fdStore.drop(s.slots.list()...); err != nil {
 		r.cfg.Log.Warn("clear descriptor store", "container", s.spec.ID, "err", err)
@@ -186,7 +187,7 @@ func (c *ctr) detach() {
 		return
 	}
 	c.proc.Close()
-	c.io.detach()
+	c.io.Close()
 }
 
 // await waits for the container to exit and cleans up after it.
@@ -200,7 +201,7 @@ func (r *Runtime) await(c *ctr) {
 		r.cfg.Log.Warn("kill the container's remaining processes", "container", c.id, "err", err)
 	}
 	oom := c.cgroup.OOMKills() > 0
-	c.io.finish()
+	c.io.Finish()
 	r.recordExit(c, code, oom)
 	r.release(c)
 }

@@ -51,12 +51,13 @@ func (r *Runtime) exec(c *ctr, spec container.ExecSpec) (container.Exec, error) 
 	if err != nil {
 		return nil, err
 	}
-	ends, files, err := execStreams(spec, root, l.user)
+	files, ends, err := execStreams(spec, root, l.user)
+	defer ends.Close()
 	if err != nil {
+		files.Close()
 		return nil, err
 	}
-	p, err := r.inject(c, l, ends)
-	closeAll(ends)
+	p, err := r.inject(c, l, descriptors(ends))
 	if err != nil {
 		files.Close()
 		return nil, container.SpecError(err)
@@ -125,84 +126,33 @@ func (r *Runtime) execLaunch(c *ctr, spec container.ExecSpec, root rooted) (*lau
 	return l, l.setHome(root)
 }
 
-// execStreams creates pipes or a terminal. ends are the process's stdin, stdout and stderr.
-func execStreams(spec container.ExecSpec, root rooted, u passwd.User) (ends []int, files stdio.Files, err error) {
+// execStreams creates pipes or a terminal for user u. The caller closes both results, even after an error.
+func execStreams(spec container.ExecSpec, root rooted, u passwd.User) (ours, theirs stdio.Files, err error) {
 	if spec.TTY {
 		return execTerminal(spec, root, u)
 	}
-	defer func() {
-		if err != nil {
-			closeAll(ends)
-			files.Close()
-		}
-	}()
-	for i, near := range []**os.File{&files.Stdin, &files.Stdout, &files.Stderr} {
-		r, w, err := os.Pipe()
-		if err != nil {
-			return ends, files, fmt.Errorf("create pipe: %w", err)
-		}
-		far := w
-		if *near = r; i == 0 {
-			*near, far = w, r
-		}
-		fd, err := blockingCopy(far)
-		if err != nil {
-			return ends, files, err
-		}
-		ends = append(ends, fd)
+	if ours, theirs, err = stdio.Pipes(); err != nil {
+		return ours, theirs, fmt.Errorf("create pipe: %w", err)
 	}
-	return ends, files, chownPipes(ends, root, u)
+	return ours, theirs, chownPipes(theirs, root, u)
 }
 
-// blockingCopy closes f and returns a duplicate in blocking mode, which programs expect.
-func blockingCopy(f *os.File) (int, error) {
-	defer f.Close()
-	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0) // Fd makes it blocking
-	if err != nil {
-		return -1, fmt.Errorf("copy pipe: %w", err)
-	}
-	return fd, nil
-}
-
-func execTerminal(spec container.ExecSpec, root rooted, u passwd.User) ([]int, stdio.Files, error) {
-	master, slave, err := terminalIn(root)
-	if err != nil {
-		return nil, stdio.Files{}, err
-	}
-	files := stdio.Files{Terminal: os.NewFile(uintptr(master), "terminal")}
-	if spec.Rows != 0 || spec.Cols != 0 {
-		err = resize(master, spec.Rows, spec.Cols)
-	}
-	if err == nil {
-		err = unix.Fchown(slave, root.owner+int(u.UID), -1)
-	}
-	ends := []int{slave}
-	for len(ends) < 3 && err == nil {
-		var fd int
-		fd, err = unix.FcntlInt(uintptr(slave), unix.F_DUPFD_CLOEXEC, 0)
-		ends = append(ends, fd)
-	}
-	if err != nil {
-		closeAll(ends)
-		files.Close()
-		return nil, stdio.Files{}, fmt.Errorf("set up terminal: %w", err)
-	}
-	return ends, files, nil
-}
-
-// terminalIn opens a terminal on a running container's /dev/pts. It checks the file system type,
+// execTerminal opens a terminal on a running container's /dev/pts. It checks the file system type,
 // since the container may have mounted anything there.
-func terminalIn(root rooted) (master, slave int, err error) {
+func execTerminal(spec container.ExecSpec, root rooted, u passwd.User) (ours, theirs stdio.Files, err error) {
 	dir, err := root.open("/dev/pts", unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
-		return -1, -1, holdfast.Errorf(holdfast.ErrInvalid, "open /dev/pts: %w", err)
+		return ours, theirs, holdfast.Errorf(holdfast.ErrInvalid, "open /dev/pts: %w", err)
 	}
 	defer unix.Close(dir)
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(dir, &st); err != nil || st.Type != unix.DEVPTS_SUPER_MAGIC {
-		return -1, -1, holdfast.Errorf(holdfast.ErrInvalid, "the container's /dev/pts is not a devpts mount")
+		return ours, theirs, holdfast.Errorf(holdfast.ErrInvalid, "the container's /dev/pts is not a devpts mount")
 	}
-	return newTerminal(dir)
+	if ours, theirs, err = newTerminal(dir, spec.Rows, spec.Cols); err != nil {
+		return ours, theirs, err
+	}
+	return ours, theirs, theirs.Stdin.Chown(root.owner+int(u.UID), -1)
 }
 
 // inject starts the process that l describes in the container's cgroup and namespaces.

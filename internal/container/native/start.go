@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/passwd"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -33,7 +34,8 @@ type starting struct {
 	image  *imageMount
 	mounts []*detachedMount
 	null   int // the node's /dev/null; -1 until opened
-	io     *streams
+	io     *stdio.Streams
+	ends   stdio.Files // the container's ends of io
 	ctr    *ctr
 	slots  slots
 }
@@ -169,8 +171,7 @@ func (s *starting) makeParts(userNS int) (err error) {
 	if s.null, err = nullMount(); err != nil {
 		return err
 	}
-	s.io, err = openStreams(s.r.pipeDir(s.box.sandbox.ID), s.spec, s.ptsMount(), s.r.cfg.Now)
-	return err
+	return s.openStreams()
 }
 
 // ptsMount returns the descriptor of the /dev/pts mount, or -1 if there is none.
@@ -298,7 +299,7 @@ func (s *starting) makeWorkingDir(root rooted) error {
 func (s *starting) run() (container.Status, error) {
 	var p program
 	s.launch.perform(&p)
-	reply, err := p.run(s.box.child.ctl, s.io.child()...)
+	reply, err := p.run(s.box.child.ctl, descriptors(s.ends)...)
 	if err == nil && !reply.gone {
 		err = errors.New("unexpected response from the process")
 	}

@@ -17,45 +17,33 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container/kernel"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// command is one invocation of the OCI runtime.
-type command struct {
-	args                  []string
-	stdin, stdout, stderr *os.File // nil means /dev/null; with nil stdout and stderr, stderr is captured for the error
-}
-
-// call runs the OCI runtime and turns its error message into an error.
-func (r *Runtime) call(ctx context.Context, c command) error {
+// call runs the OCI runtime and turns its error message into an error. streams are the standard streams of the process that
+// it creates, if it creates one.
+func (r *Runtime) call(ctx context.Context, streams stdio.Files, command ...string) error {
 	log, err := os.CreateTemp(r.path("run"), ".log-*")
 	if err != nil {
 		return fmt.Errorf("create log for %s: %w", r.cfg.Program, err)
 	}
 	log.Close()
 	defer os.Remove(log.Name())
-	args := append([]string{"--root", r.path("run"), "--log", log.Name(), "--log-format", "json"}, c.args...)
+	args := append([]string{"--root", r.path("run"), "--log", log.Name(), "--log-format", "json"}, command...)
 	cmd := exec.CommandContext(ctx, r.cfg.Program, args...)
 	cmd.Dir = "/"
 	var stderr bytes.Buffer
-	// Pass files directly. A pipe created by os/exec would stay open in the container.
-	if c.stdin != nil {
-		cmd.Stdin = c.stdin
-	}
-	if c.stdout != nil {
-		cmd.Stdout = c.stdout
-	}
-	if c.stderr != nil {
-		cmd.Stderr = c.stderr
-	} else if c.stdout == nil {
-		cmd.Stderr = &stderr
+	cmd.Stderr = &stderr
+	if streams.Stdout != nil { // a pipe created by os/exec would stay open in the container
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = streams.Stdin, streams.Stdout, streams.Stderr
 	}
 	if err := r.run(cmd); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s %s: %s (%w)", cmd.Path, c.args[0], lastError(log.Name(), stderr.String()), err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s %s: %s (%w)", cmd.Path, command[0], lastError(log.Name(), stderr.String()), err)
 	}
 	return nil
 }

@@ -58,10 +58,7 @@ func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*p
 	if err := r.writeProcess(b, spec, filepath.Join(dir, "process.json")); err != nil {
 		return nil, err
 	}
-	c := command{args: []string{
-		"exec", "--detach", "--process", filepath.Join(dir, "process.json"), "--pid-file", filepath.Join(dir, "pid"),
-	}}
-	p, err := r.spawn(ctx, b, c, spec, filepath.Join(dir, "pid"))
+	p, err := r.spawn(ctx, b, spec, dir)
 	if err != nil {
 		// When crun fails to start a process, it leaves a zombie child of ours, which would block
 		// the container's exit.
@@ -73,17 +70,13 @@ func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*p
 	return p, nil
 }
 
-// spawn starts the process through the OCI runtime, which writes its PID to pidFile.
-func (r *Runtime) spawn(ctx context.Context, b *box, c command, spec container.ExecSpec, pidFile string) (*process, error) {
+// spawn starts the process that process.json in dir describes.
+func (r *Runtime) spawn(ctx context.Context, b *box, spec container.ExecSpec, dir string) (*process, error) {
 	r.execs.RLock()
 	defer r.execs.RUnlock()
-	p := &process{}
-	run := r.execPipes
-	if spec.TTY {
-		run = r.execTerminal
-	}
 	defer r.cfg.Children.BeginFork()()
-	err := run(ctx, b, p, c, spec)
+	p, pidFile := &process{}, filepath.Join(dir, "pid")
+	err := r.callExec(ctx, b, p, spec, "exec", "--detach", "--process", filepath.Join(dir, "process.json"), "--pid-file", pidFile)
 	if err == nil {
 		err = p.open(pidFile)
 	}
@@ -202,42 +195,21 @@ func ownCapabilities() []string {
 	return all
 }
 
-func (r *Runtime) execPipes(ctx context.Context, b *box, p *process, c command, _ container.ExecSpec) error {
-	for _, stream := range []struct {
-		theirs, ours **os.File
-		input        bool
-	}{{&c.stdin, &p.files.Stdin, true}, {&c.stdout, &p.files.Stdout, false}, {&c.stderr, &p.files.Stderr, false}} {
-		reader, writer, err := os.Pipe()
-		if err != nil {
-			return fmt.Errorf("create pipe: %w", err)
+// callExec runs the exec command with pipes or a terminal, and sets p.files.
+func (r *Runtime) callExec(ctx context.Context, b *box, p *process, spec container.ExecSpec, command ...string) (err error) {
+	if spec.TTY {
+		p.files.Terminal, err = r.callWithTerminal(ctx, append(command, "--tty"), b.Status.ID)
+		if err != nil || spec.Rows == 0 {
+			return err
 		}
-		if stream.input {
-			reader, writer = writer, reader
-		}
-		*stream.ours, *stream.theirs = reader, writer
-		defer writer.Close()
-	}
-	c.args = append(c.args, b.Status.ID)
-	return r.call(ctx, c)
-}
-
-func (r *Runtime) execTerminal(ctx context.Context, b *box, p *process, c command, spec container.ExecSpec) error {
-	console, err := r.listenConsole()
-	if err != nil {
-		return err
-	}
-	defer console.close()
-	c.args = append(c.args, "--tty", "--console-socket", console.path, b.Status.ID)
-	if err := r.call(ctx, c); err != nil {
-		return err
-	}
-	if p.files.Terminal, err = console.accept(); err != nil {
-		return err
-	}
-	if spec.Rows > 0 {
 		return stdio.NewExec(p.files, p).Resize(spec.Rows, spec.Cols)
 	}
-	return nil
+	ours, theirs, err := stdio.Pipes()
+	defer theirs.Close()
+	if p.files = ours; err != nil {
+		return fmt.Errorf("create pipe: %w", err)
+	}
+	return r.call(ctx, theirs, append(command, b.Status.ID)...)
 }
 
 // process is an exec'd process: a stdio.Control.

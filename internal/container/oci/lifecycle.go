@@ -8,17 +8,14 @@ import (
 	"fmt"
 	"os"
 	"syscall"
-	"time"
 
 	"github.com/opencontainers/cgroups"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
-
-// drainTimeout bounds the wait for an exited container's remaining output.
-const drainTimeout = 2 * time.Second
 
 // follow waits for the container to exit and records that.
 func (r *Runtime) follow(b *box) {
@@ -32,7 +29,7 @@ func (r *Runtime) follow(b *box) {
 		code = c
 	}
 	oom := b.cgroup.OOMKills() > 0
-	b.out.drain(drainTimeout)
+	b.io.Finish()
 	err := r.change(b, func(s *container.Status) {
 		s.Phase, s.ExitCode, s.OOM, s.Finished = container.Exited, code, oom, r.cfg.Now()
 	})
@@ -60,6 +57,23 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
 	return nil
+}
+
+// Attach implements container.Runtime. The Exec it returns is a *stdio.Exec.
+func (r *Runtime) Attach(_ context.Context, id string) (container.Exec, error) {
+	b, err := r.running(id)
+	if err != nil {
+		return nil, err
+	}
+	return b.io.Attach(stdio.MainProcess{
+		Signal: func(sig syscall.Signal) error { return r.Signal(context.Background(), id, sig) },
+		Wait: func() int {
+			<-b.ended
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			return b.Status.ExitCode
+		},
+	})
 }
 
 // Kill implements container.Runtime.

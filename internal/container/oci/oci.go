@@ -34,6 +34,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/kernel"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/container/watch"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -118,10 +119,8 @@ type box struct {
 	starting   bool           // hidden from callers until Start succeeds
 	pidfd      *pidfd.Process // while running
 	createdPID int
-	out        *output       // while running
-	stdin      *os.File      // the write end, with Spec.Stdin
-	master     *os.File      // of a terminal
-	ended      chan struct{} // closed when the status is Exited
+	io         *stdio.Streams // while running
+	ended      chan struct{}  // closed when the status is Exited
 	removing   sync.Mutex
 }
 
@@ -165,14 +164,7 @@ func (b *box) detach() {
 	if b.pidfd != nil {
 		b.pidfd.Close()
 	}
-	for _, f := range []*os.File{b.stdin, b.master} {
-		if f != nil {
-			f.Close()
-		}
-	}
-	if b.out != nil {
-		b.out.stop()
-	}
+	b.io.Close()
 }
 
 // path returns a path in the state directory.

@@ -11,10 +11,9 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/cgroup"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -109,7 +108,7 @@ func (r *Runtime) start(ctx context.Context, b *box) error {
 	if err != nil {
 		return err
 	}
-	if err := r.call(ctx, command{args: []string{"start", b.Status.ID}}); err != nil {
+	if err := r.call(ctx, stdio.Files{}, "start", b.Status.ID); err != nil {
 		return err
 	}
 	b.StartTime = startTime
@@ -142,74 +141,27 @@ func (r *Runtime) make(ctx context.Context, b *box) (pid int, startTime uint64, 
 
 // create runs the OCI runtime's create command. The container's process then waits for start.
 func (r *Runtime) create(ctx context.Context, b *box) error {
-	c := command{args: []string{"create", "--bundle", b.path(r), "--pid-file", b.path(r, "pid")}}
+	args := []string{"create", "--bundle", b.path(r), "--pid-file", b.path(r, "pid")}
+	log := stdio.NewLog(b.Spec.Log, r.cfg.Now)
 	if b.Spec.OCI.Process.Terminal {
-		return r.createTerminal(ctx, b, c)
-	}
-	for _, name := range append([]string{"stdin"}, streamNames...) {
-		if err := unix.Mkfifo(b.path(r, name), 0o600); err != nil {
-			return fmt.Errorf("create pipe for %s: %w", name, err)
-		}
-	}
-	// Open read-write, so that the container keeps its own FIFOs alive.
-	files := make([]*os.File, 2)
-	for i, name := range streamNames {
-		fd, err := unix.Open(b.path(r, name), unix.O_RDWR|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("open pipe for %s: %w", name, err)
-		}
-		files[i] = os.NewFile(uintptr(fd), name)
-		defer files[i].Close()
-	}
-	c.stdout, c.stderr = files[0], files[1]
-	if b.Spec.Stdin {
-		stdin, err := r.openStdin(b)
+		master, err := r.callWithTerminal(ctx, args, b.Status.ID)
 		if err != nil {
 			return err
 		}
-		defer stdin.Close()
-		c.stdin = stdin
-	}
-	var err error
-	if b.out, err = r.openOutput(b); err != nil {
+		b.io, err = stdio.OpenTerminal(master, log)
+		b.io.Start(nil, nil)
 		return err
 	}
-	c.args = append(c.args, b.Status.ID)
-	return r.call(ctx, c)
-}
-
-// openStdin opens both sides of the container's standard input.
-func (r *Runtime) openStdin(b *box) (theirs *os.File, err error) {
-	p := b.path(r, "stdin")
-	fd, err := unix.Open(p, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, fmt.Errorf("open standard input: %w", err)
-	}
-	if b.stdin, err = os.OpenFile(p, os.O_WRONLY|unix.O_NONBLOCK, 0); err == nil {
-		err = unix.SetNonblock(fd, false)
-	}
-	if err != nil {
-		unix.Close(fd)
-		return nil, fmt.Errorf("open standard input: %w", err)
-	}
-	return os.NewFile(uintptr(fd), "stdin"), nil
-}
-
-func (r *Runtime) createTerminal(ctx context.Context, b *box, c command) error {
-	console, err := r.listenConsole()
-	if err != nil {
+	if err := stdio.MakeFIFOs(b.path(r)); err != nil {
 		return err
 	}
-	defer console.close()
-	c.args = append(c.args, "--console-socket", console.path, b.Status.ID)
-	if err := r.call(ctx, c); err != nil {
+	ours, theirs, err := stdio.OpenFIFOs(b.path(r), b.Spec.Stdin, log)
+	defer theirs.Close()
+	if b.io = ours; err != nil {
 		return err
 	}
-	if b.master, err = console.accept(); err != nil {
-		return err
-	}
-	b.out, err = r.openOutput(b)
-	return err
+	b.io.Start(nil, nil)
+	return r.call(ctx, theirs, append(args, b.Status.ID)...)
 }
 
 func readPIDFile(file string) (int, pidfd.Stat, error) {
@@ -237,7 +189,7 @@ func (r *Runtime) discard(ctx context.Context, b *box) error {
 			return err
 		}
 		if _, err := os.Stat(r.path("run", id)); err == nil {
-			if err := r.call(ctx, command{args: []string{"delete", "--force", id}}); err != nil {
+			if err := r.call(ctx, stdio.Files{}, "delete", "--force", id); err != nil {
 				return err
 			}
 		}

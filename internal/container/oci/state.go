@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/cgroup"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
@@ -108,11 +109,14 @@ func (r *Runtime) adopt(b *box) error {
 		close(b.ended)
 		return nil
 	}
-	out, err := r.openOutput(b)
-	if err != nil {
-		return err
+	var err error
+	log := stdio.NewLog(b.Spec.Log, r.cfg.Now)
+	if b.Spec.OCI.Process.Terminal {
+		b.io, _ = stdio.OpenTerminal(nil, log) // a terminal does not survive a restart
+	} else if b.io, err = stdio.ReopenFIFOs(b.path(r), nil, log); err != nil {
+		return fmt.Errorf("open output: %w", err)
 	}
-	b.out = out
+	b.io.Start(nil, nil)
 	b.pidfd, err = openPID(b.Status.PID, b.StartTime)
 	if err != nil {
 		return err

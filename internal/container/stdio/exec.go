@@ -29,6 +29,18 @@ func (f Files) Close() {
 	}
 }
 
+// Pipes creates the pipes for a process's standard streams. The caller closes both results, even after an error.
+func Pipes() (ours, theirs Files, err error) {
+	if theirs.Stdin, ours.Stdin, err = os.Pipe(); err != nil {
+		return ours, theirs, err
+	}
+	if ours.Stdout, theirs.Stdout, err = os.Pipe(); err != nil {
+		return ours, theirs, err
+	}
+	ours.Stderr, theirs.Stderr, err = os.Pipe()
+	return ours, theirs, err
+}
+
 // Dup duplicates f. It returns nil if f is nil.
 func Dup(f *os.File) (*os.File, error) {
 	if f == nil {

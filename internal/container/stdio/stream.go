@@ -26,14 +26,11 @@ type Stream struct {
 	rest []byte // incomplete last line
 }
 
-// NoStream returns a stream that has already ended.
-func NoStream() *Stream { return &Stream{done: make(chan struct{}), ended: true} }
-
 // buffers is shared, so that an idle stream holds no buffer.
 var buffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
 
 // NewStream returns a stream that reads src, a pipe, FIFO or terminal in non-blocking mode. Call
-// Run to start it.
+// Run to start it. With a nil src, Run ends the stream immediately.
 func NewStream(name string, src *os.File, log *Log) *Stream {
 	return &Stream{name: name, src: src, log: log, done: make(chan struct{}), taps: map[*os.File]*os.File{}}
 }
@@ -41,9 +38,6 @@ func NewStream(name string, src *os.File, log *Log) *Stream {
 // Run copies output until EOF, then closes src and the pipes of attached clients.
 func (s *Stream) Run() {
 	defer close(s.done)
-	if s.src == nil {
-		return
-	}
 	defer s.end()
 	raw, err := s.src.SyscallConn()
 	if err != nil {
@@ -64,11 +58,7 @@ func (s *Stream) Run() {
 func (s *Stream) Done() <-chan struct{} { return s.done }
 
 // Stop ends the stream early. Another process can read the remaining output.
-func (s *Stream) Stop() {
-	if s.src != nil {
-		s.src.Close()
-	}
-}
+func (s *Stream) Stop() { s.src.Close() }
 
 // read copies one buffer of output. At the end it returns io.EOF, or EIO for a terminal.
 func (s *Stream) read(fd int) error {
