@@ -41,10 +41,11 @@ func (r *Runtime) adoptBoxes() error {
 		return err
 	}
 	for _, file := range files {
-		b, err := r.openBox(file)
+		id := strings.TrimSuffix(filepath.Base(file), ".json")
+		b, err := r.openBox(id)
 		if err != nil {
 			r.cfg.Log.Info("drop sandbox", "file", file, "reason", err)
-			r.forgetBox(strings.TrimSuffix(filepath.Base(file), ".json"))
+			r.forgetBox(id)
 			continue // sweepCgroups kills its process, if any
 		}
 		r.boxes[b.sandbox.ID] = b

@@ -19,14 +19,15 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// boxRecord is a sandbox's stored state. It is valid only for the current boot.
-type boxRecord struct {
-	Version   int               `json:"version"`
-	Boot      string            `json:"boot"`
-	PID       int               `json:"pid"`
-	StartTime uint64            `json:"startTime"`
-	Sandbox   container.Sandbox `json:"sandbox"`
-	Mounts    map[string]int    `json:"mounts"`
+// childRecord identifies a waiting child, so that the next runtime can adopt it. It is valid only for the current boot.
+type childRecord struct {
+	Version   int    `json:"version"`
+	Boot      string `json:"boot"`
+	PID       int    `json:"pid"`
+	StartTime uint64 `json:"startTime"`
+	// For a sandbox only.
+	Sandbox container.Sandbox `json:"sandbox,omitzero"`
+	Mounts  map[string]int    `json:"mounts,omitempty"`
 }
 
 // boxVersion is the version of initproc's program format. A child understands only the format of
@@ -74,22 +75,43 @@ func (r *Runtime) makeUpper(b *box) error {
 	return nil
 }
 
-func (r *Runtime) writeBox(b *box) error {
-	stat, err := pidfd.ReadStat(b.child.pid)
+// recordChild completes rec for the child rec.PID, and writes it to file. The write is not atomic. A file torn by a crash fails to
+// decode, and its child is swept.
+func (r *Runtime) recordChild(file string, rec childRecord) error {
+	stat, err := pidfd.ReadStat(rec.PID)
 	if err != nil {
 		return err
 	}
-	data, err := json.Marshal(boxRecord{
-		Version: boxVersion, Boot: r.cfg.BootID, PID: b.child.pid, StartTime: stat.StartTime, Sandbox: b.sandbox, Mounts: b.mounts,
-	})
+	rec.Version, rec.Boot, rec.StartTime = boxVersion, r.cfg.BootID, stat.StartTime
+	data, err := json.Marshal(rec)
 	if err != nil {
-		return fmt.Errorf("encode sandbox: %w", err)
+		return fmt.Errorf("encode %s: %w", file, err)
 	}
-	// The write is not atomic. A file torn by a crash fails to decode, and its sandbox is swept.
-	if err := os.WriteFile(r.boxFile(b.sandbox.ID), data, 0o600); err != nil {
-		return fmt.Errorf("record sandbox: %w", err)
+	return os.WriteFile(file, data, 0o600)
+}
+
+// adoptChild connects to the child that a previous runtime recorded in file, and that listens at socket.
+func (r *Runtime) adoptChild(file, socket string) (_ *child, rec childRecord, err error) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return nil, rec, err
 	}
-	return nil
+	if err := json.Unmarshal(data, &rec); err != nil {
+		return nil, rec, fmt.Errorf("decode %s: %w", file, err)
+	}
+	if rec.Version != boxVersion || rec.Boot != r.cfg.BootID {
+		return nil, rec, errors.New("the process is from a different boot or version")
+	}
+	c := &child{children: r.cfg.Children, pid: rec.PID, ctl: -1}
+	if c.pidfd, err = openProcess(rec.PID, rec.StartTime); err != nil {
+		return nil, rec, err
+	}
+	if c.ctl, err = connectControl(socket); err != nil {
+		c.close()
+		return nil, rec, fmt.Errorf("connect to process %d: %w", rec.PID, err)
+	}
+	c.children.Add(rec.PID)
+	return c, rec, nil
 }
 
 // forgetBox removes the record and control socket of a used or discarded sandbox.
@@ -102,20 +124,15 @@ func (r *Runtime) forgetBox(id string) {
 }
 
 // openBox adopts a sandbox created by a previous runtime.
-func (r *Runtime) openBox(file string) (*box, error) {
-	data, err := os.ReadFile(file)
+func (r *Runtime) openBox(id string) (*box, error) {
+	child, rec, err := r.adoptChild(r.boxFile(id), r.boxSocket(id))
 	if err != nil {
 		return nil, err
 	}
-	var rec boxRecord
-	if err := json.Unmarshal(data, &rec); err != nil {
-		return nil, fmt.Errorf("decode sandbox: %w", err)
+	b := &box{sandbox: rec.Sandbox, mounts: rec.Mounts, child: child}
+	if b.mnt, err = child.openNamespace("mnt"); err == nil {
+		b.cgroup, err = cgroup.New(r.cfg.CgroupParent, id)
 	}
-	if rec.Version != boxVersion || rec.Boot != r.cfg.BootID {
-		return nil, errors.New("sandbox is from a different boot or version")
-	}
-	b := &box{sandbox: rec.Sandbox, mounts: rec.Mounts, mnt: -1, child: &child{children: r.cfg.Children, pid: rec.PID, pidfd: -1, ctl: -1}}
-	err = r.connectBox(b, rec)
 	if err == nil && fileExists(filepath.Join(r.boxDir(rec.Sandbox.ID), recordFile)) {
 		// The child would not be waiting if its container had started.
 		err = errors.Join(errors.New("a start was interrupted"), os.RemoveAll(r.boxDir(rec.Sandbox.ID)))
@@ -126,21 +143,6 @@ func (r *Runtime) openBox(file string) (*box, error) {
 	}
 	r.ids.share(b.sandbox.UIDs)
 	return b, nil
-}
-
-func (r *Runtime) connectBox(b *box, rec boxRecord) (err error) {
-	if b.child.pidfd, err = openProcess(rec.PID, rec.StartTime); err != nil {
-		return err
-	}
-	b.child.children.Add(rec.PID)
-	if b.child.ctl, err = connectControl(r.boxSocket(rec.Sandbox.ID)); err != nil {
-		return fmt.Errorf("connect to sandbox: %w", err)
-	}
-	if b.mnt, err = unix.Open(fmt.Sprintf("/proc/%d/ns/mnt", rec.PID), unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
-		return fmt.Errorf("open mount namespace: %w", err)
-	}
-	b.cgroup, err = cgroup.New(r.cfg.CgroupParent, rec.Sandbox.ID)
-	return err
 }
 
 func fileExists(path string) bool {

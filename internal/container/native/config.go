@@ -3,6 +3,7 @@
 package native
 
 import (
+	"cmp"
 	"io"
 	"log/slog"
 	"path/filepath"
@@ -44,22 +45,12 @@ type Config struct {
 
 // Validate fills in the defaults and checks the configuration.
 func (c *Config) Validate() error {
-	def := func(p *string, v string) {
-		if *p == "" {
-			*p = v
-		}
-	}
-	defID := func(p *uint32, v uint32) {
-		if *p == 0 {
-			*p = v
-		}
-	}
-	def(&c.Dir, "/var/lib/holdfast/containers")
-	def(&c.RunDir, "/run/holdfast/containers")
-	def(&c.CgroupParent, "/holdfast")
-	defID(&c.IDBase, 0x70000000)
-	defID(&c.IDSize, 65536)
-	defID(&c.IDRanges, 4094)
+	c.Dir = cmp.Or(c.Dir, "/var/lib/holdfast/containers")
+	c.RunDir = cmp.Or(c.RunDir, "/run/holdfast/containers")
+	c.CgroupParent = cmp.Or(c.CgroupParent, "/holdfast")
+	c.IDBase = cmp.Or(c.IDBase, 0x70000000)
+	c.IDSize = cmp.Or(c.IDSize, 65536)
+	c.IDRanges = cmp.Or(c.IDRanges, 4094)
 	if c.Children == nil {
 		c.Children = &children.Set{}
 	}

@@ -77,7 +77,7 @@ func (s *starting) record() error {
 	c.record = record{
 		Version: recordVersion, Boot: r.cfg.BootID, StartTime: stat.StartTime, Status: c.state,
 		Process: s.spec.OCI.Process, Seccomp: s.spec.OCI.Linux.Seccomp, User: s.spec.User, Groups: s.spec.Groups,
-		Log: s.spec.Log, Stdin: s.spec.Stdin, Hold: s.spec.Hold, Slots: s.slots,
+		Log: s.spec.Log, Hold: s.spec.Hold, Slots: s.slots,
 	}
 	s.ctr = c
 	return c.record.write(r.recordPath(c), false)

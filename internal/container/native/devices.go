@@ -121,6 +121,24 @@ func makeDevice(root rooted, d specs.LinuxDevice) error {
 	return makeNode(parent, name, kind|mode, uint32(d.Major), uint32(d.Minor), id(d.UID), id(d.GID))
 }
 
+// eachExisting calls do with a descriptor for each of paths that exists. what names the operation in errors.
+func eachExisting(root rooted, what string, paths []string, do func(target int) error) error {
+	for _, p := range paths {
+		target, err := root.open(p, unix.O_PATH)
+		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
+			continue
+		}
+		if err == nil {
+			err = do(target)
+			unix.Close(target)
+		}
+		if err != nil {
+			return fmt.Errorf("%s %s: %w", what, p, err)
+		}
+	}
+	return nil
+}
+
 // maskPaths hides paths by mounting /dev/null over files and an empty tmpfs over directories.
 func maskPaths(root rooted, paths []string, null int) error {
 	empty := -1
@@ -130,21 +148,7 @@ func maskPaths(root rooted, paths []string, null int) error {
 		}
 	}()
 	used := false
-	for _, p := range paths {
-		target, err := root.open(p, unix.O_PATH)
-		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("mask %s: %w", p, err)
-		}
-		err = maskOne(target, null, &empty, &used)
-		unix.Close(target)
-		if err != nil {
-			return fmt.Errorf("mask %s: %w", p, err)
-		}
-	}
-	return nil
+	return eachExisting(root, "mask", paths, func(target int) error { return maskOne(target, null, &empty, &used) })
 }
 
 // maskOne mounts null or empty on target. If that mount is already attached, it uses a clone.
@@ -195,25 +199,7 @@ func nullMount() (int, error) {
 	return fd, nil
 }
 
-// protectPaths makes paths recursively read-only.
-func protectPaths(root rooted, paths []string) error {
-	for _, p := range paths {
-		target, err := root.open(p, unix.O_PATH)
-		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("protect %s: %w", p, err)
-		}
-		err = protect(target)
-		unix.Close(target)
-		if err != nil {
-			return fmt.Errorf("protect %s: %w", p, err)
-		}
-	}
-	return nil
-}
-
+// protect makes target recursively read-only.
 func protect(target int) error {
 	fd, err := cloneTree(target, "", true)
 	if err != nil {

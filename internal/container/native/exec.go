@@ -188,11 +188,7 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 		p.do("become root of the user namespace", unix.SYS_SETRESUID, 0, 0, 0)
 	}
 	l.perform(&p)
-	reply, err := p.run(child.ctl, ends...)
-	if err == nil && !reply.gone {
-		err = errors.New("unexpected response from the process")
-	}
-	if err != nil {
+	if err := p.exec(child.ctl, ends...); err != nil {
 		child.reap()
 		return nil, err
 	}
@@ -216,7 +212,6 @@ func namespacesOf(s container.Sandbox) int {
 type process struct {
 	child *child
 	done  chan struct{}
-	once  sync.Once
 	code  int
 
 	mu sync.Mutex // child is valid while mu is held and done is open
@@ -256,7 +251,7 @@ func (p *process) CloseStdin() error { return nil }
 
 // Close implements stdio.Control. It kills the process.
 func (p *process) Close() error {
-	p.once.Do(func() { _ = p.Signal(unix.SIGKILL) })
+	_ = p.Signal(unix.SIGKILL) // it may have exited
 	<-p.done
 	return nil
 }

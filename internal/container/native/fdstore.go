@@ -3,7 +3,6 @@
 package native
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container/cgroup"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
-	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // fdStore is a helper process that keeps descriptors open across runtime crashes and restarts, like
@@ -39,14 +37,6 @@ type slots struct {
 func (s slots) list() []int { return []int{s.Process, s.Terminal, s.Stdin} }
 
 const firstSlot = 64
-
-// fdStoreRecord identifies the fd store's process.
-type fdStoreRecord struct {
-	Version   int    `json:"version"`
-	Boot      string `json:"boot"`
-	PID       int    `json:"pid"`
-	StartTime uint64 `json:"startTime"`
-}
 
 func (v *fdStore) file(name string) string {
 	return filepath.Join(v.runtime.cfg.RunDir, "fdstore."+name)
@@ -141,13 +131,12 @@ func (v *fdStore) run(p *program, files ...int) error {
 		}
 	}
 	p.do("answer", initproc.OpReply)
-	reply, err := p.run(v.child.ctl, files...)
-	if err == nil && !reply.gone {
-		return nil
+	_, err := p.call(v.child.ctl, files...)
+	if err != nil {
+		v.child.reap() // the next call starts a new one
+		v.child = nil
 	}
-	v.child.reap() // the next call starts a new one
-	v.child = nil
-	return errors.Join(err, goneError(reply.gone))
+	return err
 }
 
 func (v *fdStore) startLocked() error {
@@ -161,11 +150,7 @@ func (v *fdStore) startLocked() error {
 	var p program
 	p.do("make session", unix.SYS_SETSID)
 	p.do("answer", initproc.OpReply)
-	reply, err := p.run(c.ctl)
-	if err == nil {
-		err = goneError(reply.gone)
-	}
-	if err == nil {
+	if _, err = p.call(c.ctl); err == nil {
 		err = v.register(c.pid)
 	}
 	if err != nil {
@@ -188,57 +173,19 @@ func (v *fdStore) register(pid int) error {
 	if err := g.Attach(pid); err != nil {
 		return err
 	}
-	return v.writeRecord(pid)
-}
-
-func (v *fdStore) writeRecord(pid int) error {
-	stat, err := pidfd.ReadStat(pid)
-	if err != nil {
-		return err
-	}
-	data, err := json.Marshal(fdStoreRecord{Version: boxVersion, Boot: v.runtime.cfg.BootID, PID: pid, StartTime: stat.StartTime})
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(v.file("json"), data, 0o600)
+	return v.runtime.recordChild(v.file("json"), childRecord{PID: pid})
 }
 
 // adopt takes over the previous runtime's fd store, if any. It kills one that cannot be adopted.
-func (v *fdStore) adopt() error {
+func (v *fdStore) adopt() (err error) {
 	v.used = map[int]bool{}
-	err := v.connect()
-	if err == nil {
+	if v.child, _, err = v.runtime.adoptChild(v.file("json"), v.file("sock")); err == nil {
 		return nil
 	}
 	if !errors.Is(err, os.ErrNotExist) {
 		v.runtime.cfg.Log.Info("discard descriptor store", "reason", err)
 	}
 	return v.sweep()
-}
-
-func (v *fdStore) connect() error {
-	data, err := os.ReadFile(v.file("json"))
-	if err != nil {
-		return err
-	}
-	var rec fdStoreRecord
-	if err := json.Unmarshal(data, &rec); err != nil {
-		return fmt.Errorf("decode descriptor store: %w", err)
-	}
-	if rec.Version != boxVersion || rec.Boot != v.runtime.cfg.BootID {
-		return errors.New("descriptor store is from a different boot or version")
-	}
-	c := &child{children: v.runtime.cfg.Children, pid: rec.PID, ctl: -1}
-	if c.pidfd, err = openProcess(rec.PID, rec.StartTime); err != nil {
-		return err
-	}
-	if c.ctl, err = connectControl(v.file("sock")); err != nil {
-		c.close()
-		return fmt.Errorf("connect to descriptor store: %w", err)
-	}
-	c.children.Add(rec.PID)
-	v.child = c
-	return nil
 }
 
 // sweep kills all processes in the fd store's cgroup.

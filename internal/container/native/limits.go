@@ -3,6 +3,7 @@
 package native
 
 import (
+	"reflect"
 	"strconv"
 
 	"github.com/opencontainers/cgroups"
@@ -17,17 +18,13 @@ import (
 // sandbox is created.
 type limits struct {
 	resources *cgroups.Resources
-	devices   bool // the spec allows additional devices
 	oomScore  *int
 }
 
 // parseLimits converts OCI resources.
 func parseLimits(oci *specs.Spec) (*limits, error) {
 	l := &limits{resources: &cgroups.Resources{SkipDevices: true}, oomScore: oci.Process.OOMScoreAdj}
-	in := oci.Linux.Resources
-	if in == nil {
-		in = &specs.LinuxResources{}
-	}
+	in := valueOf(oci.Linux.Resources)
 	if err := l.takeDevices(in.Devices); err != nil {
 		return nil, err
 	}
@@ -35,12 +32,10 @@ func parseLimits(oci *specs.Spec) (*limits, error) {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "limits: network classes and RDMA are not supported")
 	}
 	out := l.resources
-	if p := in.Pids; p != nil && p.Limit != nil {
-		out.PidsLimit = p.Limit
-	}
-	takeMemory(out, in.Memory)
-	takeCPU(out, in.CPU)
-	takeBlockIO(out, in.BlockIO)
+	out.PidsLimit = valueOf(in.Pids).Limit
+	takeMemory(out, valueOf(in.Memory))
+	takeCPU(out, valueOf(in.CPU))
+	takeBlockIO(out, valueOf(in.BlockIO))
 	for _, h := range in.HugepageLimits {
 		out.HugetlbLimit = append(out.HugetlbLimit, &cgroups.HugepageLimit{Pagesize: h.Pagesize, Limit: h.Limit})
 	}
@@ -53,67 +48,35 @@ func parseLimits(oci *specs.Spec) (*limits, error) {
 	return l, nil
 }
 
-func takeMemory(out *cgroups.Resources, in *specs.LinuxMemory) {
-	if in == nil {
-		return
+// valueOf returns *p, or the zero value if p is nil. Package cgroups leaves a zero setting unchanged.
+func valueOf[T any](p *T) (v T) {
+	if p != nil {
+		v = *p
 	}
-	set := func(to *int64, from *int64) {
-		if from != nil {
-			*to = *from
-		}
-	}
-	set(&out.Memory, in.Limit)
-	set(&out.MemoryReservation, in.Reservation)
-	set(&out.MemorySwap, in.Swap)
-	out.MemorySwappiness = in.Swappiness
-	if in.DisableOOMKiller != nil {
-		out.OomKillDisable = *in.DisableOOMKiller
-	}
+	return v
 }
 
-func takeCPU(out *cgroups.Resources, in *specs.LinuxCPU) {
-	if in == nil {
-		return
-	}
-	if in.Shares != nil {
-		out.CpuShares = *in.Shares
-		out.CpuWeight = cgroups.ConvertCPUSharesToCgroupV2Value(*in.Shares)
-	}
-	if in.Quota != nil {
-		out.CpuQuota = *in.Quota
-	}
-	if in.Period != nil {
-		out.CpuPeriod = *in.Period
-	}
-	if in.RealtimePeriod != nil {
-		out.CpuRtPeriod = *in.RealtimePeriod
-	}
-	if in.RealtimeRuntime != nil {
-		out.CpuRtRuntime = *in.RealtimeRuntime
-	}
+func takeMemory(out *cgroups.Resources, in specs.LinuxMemory) {
+	out.Memory = valueOf(in.Limit)
+	out.MemoryReservation = valueOf(in.Reservation)
+	out.MemorySwap = valueOf(in.Swap)
+	out.MemorySwappiness = in.Swappiness
+	out.OomKillDisable = valueOf(in.DisableOOMKiller)
+}
+
+func takeCPU(out *cgroups.Resources, in specs.LinuxCPU) {
+	out.CpuShares = valueOf(in.Shares)
+	out.CpuWeight = cgroups.ConvertCPUSharesToCgroupV2Value(out.CpuShares)
+	out.CpuQuota, out.CpuPeriod = valueOf(in.Quota), valueOf(in.Period)
+	out.CpuRtRuntime, out.CpuRtPeriod = valueOf(in.RealtimeRuntime), valueOf(in.RealtimePeriod)
 	out.CpuBurst, out.CPUIdle = in.Burst, in.Idle
 	out.CpusetCpus, out.CpusetMems = in.Cpus, in.Mems
 }
 
-func takeBlockIO(out *cgroups.Resources, in *specs.LinuxBlockIO) {
-	if in == nil {
-		return
-	}
-	if in.Weight != nil {
-		out.BlkioWeight = *in.Weight
-	}
-	if in.LeafWeight != nil {
-		out.BlkioLeafWeight = *in.LeafWeight
-	}
+func takeBlockIO(out *cgroups.Resources, in specs.LinuxBlockIO) {
+	out.BlkioWeight, out.BlkioLeafWeight = valueOf(in.Weight), valueOf(in.LeafWeight)
 	for _, d := range in.WeightDevice {
-		var weight, leaf uint16
-		if d.Weight != nil {
-			weight = *d.Weight
-		}
-		if d.LeafWeight != nil {
-			leaf = *d.LeafWeight
-		}
-		out.BlkioWeightDevice = append(out.BlkioWeightDevice, cgroups.NewWeightDevice(d.Major, d.Minor, weight, leaf))
+		out.BlkioWeightDevice = append(out.BlkioWeightDevice, cgroups.NewWeightDevice(d.Major, d.Minor, valueOf(d.Weight), valueOf(d.LeafWeight)))
 	}
 	for _, t := range []struct {
 		from []specs.LinuxThrottleDevice
@@ -152,11 +115,12 @@ func (l *limits) takeDevices(rules []specs.LinuxDeviceCgroup) error {
 		if !kind.CanCgroup() || !rule.Permissions.IsValid() {
 			return holdfast.Errorf(holdfast.ErrInvalid, "device rule %s %s: no such type or access", r.Type, r.Access)
 		}
-		l.devices = l.devices || r.Allow
+		if r.Allow { // the spec allows additional devices
+			l.resources.SkipDevices = false
+		}
 		list = append(list, rule)
 	}
 	l.resources.Devices = append(list, allowedDevices()...)
-	l.resources.SkipDevices = !l.devices
 	return nil
 }
 
@@ -186,14 +150,7 @@ func defaultLimits() *cgroups.Resources {
 
 // empty reports whether l adds nothing to defaultLimits.
 func (l *limits) empty() bool {
-	r := *l.resources
-	return !l.devices && r.PidsLimit == nil && r.Memory == 0 && r.MemoryReservation == 0 && r.MemorySwap == 0 &&
-		r.MemorySwappiness == nil && !r.OomKillDisable && r.CpuShares == 0 && r.CpuQuota == 0 && r.CpuPeriod == 0 &&
-		r.CpuRtPeriod == 0 && r.CpuRtRuntime == 0 && r.CpuBurst == nil && r.CPUIdle == nil && r.CpusetCpus == "" &&
-		r.CpusetMems == "" && r.BlkioWeight == 0 && r.BlkioLeafWeight == 0 && len(r.BlkioWeightDevice) == 0 &&
-		len(r.BlkioThrottleReadBpsDevice) == 0 && len(r.BlkioThrottleWriteBpsDevice) == 0 &&
-		len(r.BlkioThrottleReadIOPSDevice) == 0 && len(r.BlkioThrottleWriteIOPSDevice) == 0 &&
-		len(r.HugetlbLimit) == 0 && len(r.Unified) == 0
+	return reflect.DeepEqual(l.resources, &cgroups.Resources{SkipDevices: true, Devices: l.resources.Devices})
 }
 
 // apply configures the sandbox's cgroup and its process's OOM score adjustment.

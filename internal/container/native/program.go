@@ -5,6 +5,7 @@ package native
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"syscall"
@@ -191,4 +192,22 @@ func (p *program) run(ctl int, files ...int) (result, error) {
 		return result{}, err
 	}
 	return p.receive(ctl)
+}
+
+// call runs a program that ends in a reply. It fails if the child dies instead.
+func (p *program) call(ctl int, files ...int) (result, error) {
+	reply, err := p.run(ctl, files...)
+	if err == nil && reply.gone {
+		err = errors.New("process died")
+	}
+	return reply, err
+}
+
+// exec runs a program that ends in execve.
+func (p *program) exec(ctl int, files ...int) error {
+	reply, err := p.run(ctl, files...)
+	if err == nil && !reply.gone {
+		err = errors.New("unexpected response from the process")
+	}
+	return err
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
@@ -28,7 +27,6 @@ type record struct {
 	StartTime uint64              `json:"startTime"` // of the main process, in ticks since boot
 	Status    container.Status    `json:"status"`
 	Log       container.Log       `json:"log"`
-	Stdin     bool                `json:"stdin,omitempty"`
 	Process   *specs.Process      `json:"process"`           // inherited by Exec
 	Hold      bool                `json:"hold,omitempty"`    // Exec inherits Process.Args too
 	Seccomp   *specs.LinuxSeccomp `json:"seccomp,omitempty"` // inherited by Exec
@@ -44,25 +42,13 @@ func (rec *record) write(path string, sync bool) error {
 	if err != nil {
 		return fmt.Errorf("encode record: %w", err)
 	}
-	next := path + ".new"
-	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
+	if sync {
+		return durable.Write(path, data)
+	}
+	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
 		return fmt.Errorf("write record: %w", err)
 	}
-	_, err = f.Write(data)
-	if sync && err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(next, path)
-	}
-	if sync && err == nil {
-		err = durable.SyncDir(filepath.Dir(path))
-	}
-	if err != nil {
-		return fmt.Errorf("write record: %w", err)
-	}
-	return nil
+	return os.Rename(path+".new", path)
 }
 
 func (rec *record) remove(path string) error {

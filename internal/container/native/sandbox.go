@@ -79,8 +79,8 @@ func (r *Runtime) prewarm(opt container.SandboxOptions) (_ *box, err error) {
 		return nil, err
 	}
 	b.sandbox.NetNS = fmt.Sprintf("/proc/%d/ns/net", b.child.pid)
-	if b.mnt, err = unix.Open(fmt.Sprintf("/proc/%d/ns/mnt", b.child.pid), unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
-		return nil, fmt.Errorf("open mount namespace: %w", err)
+	if b.mnt, err = b.child.openNamespace("mnt"); err != nil {
+		return nil, err
 	}
 	if err := b.cgroup.Attach(b.child.pid); err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (r *Runtime) prewarm(opt container.SandboxOptions) (_ *box, err error) {
 	if err := b.prepare(); err != nil {
 		return nil, err
 	}
-	return b, r.writeBox(b)
+	return b, r.recordChild(r.boxFile(b.sandbox.ID), childRecord{PID: b.child.pid, Sandbox: b.sandbox, Mounts: b.mounts})
 }
 
 // wantsUserNS reports whether a sandbox gets a user namespace. One that shares the node's network,
@@ -168,22 +168,15 @@ func (r *Runtime) spawnJoined(b *box) error {
 // a child of this process and waits for a program.
 func (c *child) fork(p *program, files ...int) (*child, error) {
 	defer c.children.BeginFork()()
-	reply, err := p.run(c.ctl, files...)
-	if err != nil || reply.gone {
+	reply, err := p.call(c.ctl, files...)
+	if err != nil {
 		c.reap()
-		return nil, errors.Join(err, goneError(reply.gone))
+		return nil, err
 	}
 	next := &child{children: c.children, pid: reply.pid, ctl: c.ctl}
 	c.ctl = -1
 	c.wait()
 	return next, next.open()
-}
-
-func goneError(gone bool) error {
-	if gone {
-		return errors.New("process died")
-	}
-	return nil
 }
 
 // Child registers used by prepare.
@@ -196,9 +189,9 @@ const (
 // prepare runs the child's setup steps that do not depend on the container spec.
 func (b *box) prepare() error {
 	p := prewarmProgram(b.sandbox)
-	reply, err := p.run(b.child.ctl)
-	if err != nil || reply.gone {
-		return errors.Join(err, goneError(reply.gone))
+	reply, err := p.call(b.child.ctl)
+	if err != nil {
+		return err
 	}
 	b.mounts = map[string]int{}
 	for i, fs := range namespaceMounts() {

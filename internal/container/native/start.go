@@ -147,9 +147,8 @@ func (s *starting) parseSpec() (err error) {
 func (s *starting) make() (err error) {
 	userNS := -1
 	if s.box.sandbox.UIDs != 0 {
-		userNS, err = unix.Open(fmt.Sprintf("/proc/%d/ns/user", s.box.child.pid), unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("open user namespace: %w", err)
+		if userNS, err = s.box.child.openNamespace("user"); err != nil {
+			return err
 		}
 		defer unix.Close(userNS)
 	}
@@ -216,7 +215,7 @@ func (s *starting) assemble() error {
 	if err := maskPaths(root, oci.Linux.MaskedPaths, s.null); err != nil {
 		return err
 	}
-	if err := protectPaths(root, oci.Linux.ReadonlyPaths); err != nil {
+	if err := eachExisting(root, "protect", oci.Linux.ReadonlyPaths, protect); err != nil {
 		return err
 	}
 	if oci.Root != nil && oci.Root.Readonly {
@@ -299,11 +298,7 @@ func (s *starting) makeWorkingDir(root rooted) error {
 func (s *starting) run() (container.Status, error) {
 	var p program
 	s.launch.perform(&p)
-	reply, err := p.run(s.box.child.ctl, descriptors(s.ends)...)
-	if err == nil && !reply.gone {
-		err = errors.New("unexpected response from the process")
-	}
-	if err != nil {
+	if err := p.exec(s.box.child.ctl, descriptors(s.ends)...); err != nil {
 		return container.Status{}, container.SpecError(err)
 	}
 	return s.r.started(s), nil

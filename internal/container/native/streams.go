@@ -3,14 +3,12 @@
 package native
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"syscall"
 
-	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
@@ -30,7 +28,7 @@ func (s *starting) openStreams() (err error) {
 	if pts < 0 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "a terminal needs a devpts mount at /dev/pts")
 	}
-	size := cmp.Or(process.ConsoleSize, new(specs.Box))
+	size := valueOf(process.ConsoleSize)
 	ours, theirs, err := newTerminal(pts, uint16(size.Height), uint16(size.Width))
 	if err != nil {
 		return err
@@ -135,12 +133,7 @@ func (s *starting) placeConsole(root rooted) error {
 		return fmt.Errorf("make /dev/console: %w", err)
 	}
 	defer unix.Close(target)
-	fd, err := cloneTree(slave, "", false)
-	if err != nil {
-		return fmt.Errorf("copy terminal: %w", err)
-	}
-	defer unix.Close(fd)
-	if err := attach(fd, target); err != nil {
+	if err := attachCopy(slave, target); err != nil {
 		return fmt.Errorf("mount /dev/console: %w", err)
 	}
 	return nil

@@ -3,7 +3,6 @@
 package native
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"sync"
@@ -43,7 +42,7 @@ func (r *Runtime) tryUserNS() error {
 	if err := r.ids.mapIDs(c.pid, r.ids.base); err != nil {
 		return err
 	}
-	userNS, err := unix.Open(fmt.Sprintf("/proc/%d/ns/user", c.pid), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	userNS, err := c.openNamespace("user")
 	if err != nil {
 		return err
 	}

@@ -63,6 +63,15 @@ func (c *child) close() {
 	}
 }
 
+// openNamespace returns a descriptor for one of the child's namespaces, or -1 with an error.
+func (c *child) openNamespace(name string) (int, error) {
+	fd, err := unix.Open(fmt.Sprintf("/proc/%d/ns/%s", c.pid, name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, fmt.Errorf("open %s namespace: %w", name, err)
+	}
+	return fd, nil
+}
+
 // reap kills the child and waits for it.
 func (c *child) reap() {
 	_ = unix.PidfdSendSignal(c.pidfd, unix.SIGKILL, nil, 0) // ESRCH if it is already dead
