@@ -2,11 +2,14 @@ package fake
 
 import (
 	"context"
+	"errors"
 	"io"
+	"os"
 	"sync"
 	"syscall"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -30,7 +33,7 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec container.ExecSpec) 
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "exec in %s: no command", id)
 	}
 	e := &process{
-		attached: newAttached(), tty: spec.TTY, signals: make(chan syscall.Signal, 64),
+		stdout: newBuffer(), stderr: newBuffer(), tty: spec.TTY, signals: make(chan syscall.Signal, 64),
 		killed: make(chan struct{}), done: make(chan struct{}),
 	}
 	e.input, e.stdin = io.Pipe()
@@ -40,7 +43,8 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec container.ExecSpec) 
 
 // process is an exec'd process.
 type process struct {
-	*attached
+	stdout  *buffer
+	stderr  *buffer
 	tty     bool
 	input   *io.PipeReader
 	stdin   *io.PipeWriter
@@ -51,30 +55,23 @@ type process struct {
 	code    int // once done is closed
 }
 
-type sink struct{ b *buffer }
-
-// Write implements io.Writer.
-func (s sink) Write(p []byte) (int, error) {
-	s.b.write(p)
-	return len(p), nil
-}
-
 // run returns when the program does, or as soon as it is killed or its container exits.
 func (p *process) run(b *box, spec container.ExecSpec) {
 	defer close(p.done)
 	defer p.input.Close()
-	defer p.attached.end()
+	defer p.stdout.end()
+	defer p.stderr.end()
 	if b.behaviour.Exec == nil {
 		return
 	}
-	stderr := p.attached.stderr
+	stderr := p.stderr
 	if p.tty {
-		stderr = p.attached.stdout
+		stderr = p.stdout
 	}
 	ended := make(chan int, 1)
 	go func() {
 		ended <- b.behaviour.Exec(spec, Process{
-			Spec: b.spec, Stdin: p.input, Stdout: sink{p.attached.stdout}, Stderr: sink{stderr}, Signals: p.signals, Killed: p.killed,
+			Spec: b.spec, Stdin: p.input, Stdout: p.stdout, Stderr: stderr, Signals: p.signals, Killed: p.killed,
 		})
 	}()
 	select {
@@ -87,13 +84,13 @@ func (p *process) run(b *box, spec container.ExecSpec) {
 }
 
 func (p *process) Stdin() io.WriteCloser { return p.stdin }
-func (p *process) Stdout() io.Reader     { return p.attached.stdout }
+func (p *process) Stdout() io.Reader     { return p.stdout }
 
 func (p *process) Stderr() io.Reader {
 	if p.tty {
 		return nil
 	}
-	return p.attached.stderr
+	return p.stderr
 }
 
 func (p *process) Resize(rows, cols uint16) error { return nil }
@@ -136,16 +133,21 @@ func (r *Runtime) Attach(ctx context.Context, id string) (container.Exec, error)
 	if err != nil {
 		return nil, err
 	}
-	c := &connection{attached: newAttached(), r: r, b: b}
-	b.output.attach(c.attached)
+	c := &connection{r: r, b: b}
+	if c.stdout, err = b.output.stdout.Attach(); err != nil {
+		return nil, err
+	}
+	if c.stderr, err = b.output.stderr.Attach(); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
 	return c, nil
 }
 
 // connection is an attachment to a container's main process.
 type connection struct {
-	*attached
-	r *Runtime
-	b *box
+	stdout, stderr *os.File
+	r              *Runtime
+	b              *box
 }
 
 func (c *connection) Stdin() io.WriteCloser {
@@ -155,13 +157,13 @@ func (c *connection) Stdin() io.WriteCloser {
 	return c.b.stdin
 }
 
-func (c *connection) Stdout() io.Reader { return c.attached.stdout }
+func (c *connection) Stdout() io.Reader { return c.stdout }
 
 func (c *connection) Stderr() io.Reader {
 	if c.b.spec.OCI.Process.Terminal {
 		return nil
 	}
-	return c.attached.stderr
+	return c.stderr
 }
 
 func (c *connection) Resize(rows, cols uint16) error { return nil }
@@ -178,6 +180,8 @@ func (c *connection) Wait() (int, error) {
 }
 
 func (c *connection) Close() error {
-	c.b.output.detach(c.attached)
+	c.b.output.stdout.Detach(c.stdout)
+	c.b.output.stderr.Detach(c.stderr)
+	stdio.Files{Stdout: c.stdout, Stderr: c.stderr}.Close()
 	return nil
 }

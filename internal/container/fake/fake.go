@@ -1,7 +1,7 @@
-// Package fake is an in-memory container.Runtime for tests. It follows a script, uses an injected
-// clock, and produces the same IDs on every run.
+// Package fake is an in-memory container.Runtime for tests. It follows a script, works under
+// testing/synctest, and produces the same IDs on every run.
 //
-// May import only package holdfast, container and libraries.
+// May import only package holdfast, container, container/{stdio,watch} and libraries.
 package fake
 
 import (
@@ -19,36 +19,23 @@ import (
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
-// Config of a fake runtime. The zero value runs containers that run until they are stopped, on the real clock.
+// Config of a fake runtime. The zero value runs containers that run until they are stopped.
 type Config struct {
-	// Now is the clock; nil is time.Now.
-	Now func() time.Time
-	// AfterFunc runs f after d on that clock, like time.AfterFunc, which is the default; stop may be called at any time.
-	AfterFunc func(d time.Duration, f func()) (stop func() bool)
 	// Script returns the behaviour of the nth start, counted from 1 across Reopen and Reboot. If it
 	// is nil, all containers get the zero Behaviour. It is called under a lock and must not call
 	// the runtime.
 	Script func(n int, spec container.Spec) Behaviour
-	// Prewarm, if not nil, can fail the nth Prewarm call (counted from 1) by returning an error.
-	Prewarm func(n int) error
-	// Changed, when not nil, is called with every change, in order, before the call that made it returns. It must not
-	// call the runtime. Unlike Watch it needs no goroutine.
-	Changed func(container.Status)
 }
 
 // Behaviour scripts one container. The zero value runs until it gets a terminating signal.
 type Behaviour struct {
-	Err        error         // Start fails with this
-	Delay      time.Duration // Start takes this long
-	Exits      bool          // it exits by itself, ExitAfter after its start
+	Err        error // Start fails with this
+	Exits      bool  // it exits by itself, ExitAfter after its start
 	ExitAfter  time.Duration
 	ExitCode   int
 	OOM        bool          // its exit is an OOM kill, with exit code 137
 	IgnoreTERM bool          // only SIGKILL stops it
 	TermAfter  time.Duration // delay between a terminating signal and the exit
-	NeverReady bool          // see Runtime.Ready
-	ReadyAfter time.Duration
-	Stats      container.Stats
 	// Program, if not nil, runs as the container's process and overrides the exit and signal
 	// settings above. It runs in a goroutine and receives all signals except SIGKILL, which stops
 	// the container even if Program does not return.
@@ -92,7 +79,6 @@ type box struct {
 	stops     []func() bool
 	signals   chan syscall.Signal
 	killed    chan struct{}
-	readyAt   time.Time
 	output    *output
 	stdin     *io.PipeWriter
 	stdinEnd  *io.PipeReader
@@ -103,12 +89,6 @@ var _ container.Runtime = (*Runtime)(nil)
 
 // New returns the runtime of an empty machine.
 func New(cfg Config) *Runtime {
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
-	if cfg.AfterFunc == nil {
-		cfg.AfterFunc = func(d time.Duration, f func()) func() bool { return time.AfterFunc(d, f).Stop }
-	}
 	m := &machine{cfg: cfg, boxes: map[string]*box{}}
 	r := &Runtime{m: m}
 	m.open = r
@@ -144,27 +124,6 @@ func (r *Runtime) Starts() int {
 	return r.m.starts
 }
 
-// Ready reports whether the container is running and scripted to be ready. Tests use it as a health
-// check.
-func (r *Runtime) Ready(id string) bool {
-	r.m.mu.Lock()
-	defer r.m.mu.Unlock()
-	b := r.m.boxes[id]
-	return b != nil && b.status.Phase == container.Running && !b.behaviour.NeverReady && !r.m.cfg.Now().Before(b.readyAt)
-}
-
-// Exit makes a running container exit now with the given code.
-func (r *Runtime) Exit(id string, code int) error {
-	r.m.mu.Lock()
-	defer r.m.mu.Unlock()
-	b, err := r.m.running(id)
-	if err != nil {
-		return err
-	}
-	r.m.exitLocked(b, code, false)
-	return nil
-}
-
 // lock takes the machine's lock. It fails if ctx is done or r has been replaced.
 func (r *Runtime) lock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
@@ -185,11 +144,6 @@ func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (co
 	}
 	defer r.m.mu.Unlock()
 	r.m.prewarms++
-	if r.m.cfg.Prewarm != nil {
-		if err := r.m.cfg.Prewarm(r.m.prewarms); err != nil {
-			return container.Sandbox{}, err
-		}
-	}
 	id := fmt.Sprintf("sandbox-%d", r.m.prewarms)
 	box := &box{status: container.Status{
 		ID: id, Phase: container.Prewarmed, PID: 1000 + r.m.prewarms,
@@ -203,7 +157,7 @@ func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (co
 		box.status.Sandbox.NetNS = other.status.Sandbox.NetNS
 	}
 	r.m.boxes[id] = box
-	r.m.publishLocked(box)
+	r.m.hub.Publish(box.status)
 	return box.status.Sandbox, nil
 }
 
@@ -232,13 +186,6 @@ func (m *machine) listLocked() []container.Status {
 	}
 	slices.SortFunc(list, func(a, b container.Status) int { return cmp.Compare(a.ID, b.ID) })
 	return list
-}
-
-func (m *machine) publishLocked(b *box) {
-	m.hub.Publish(b.status)
-	if m.cfg.Changed != nil {
-		m.cfg.Changed(b.status)
-	}
 }
 
 // running returns the container if it is running or paused.

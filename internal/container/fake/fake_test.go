@@ -1,7 +1,6 @@
 package fake
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -34,7 +33,6 @@ func TestContract(t *testing.T) {
 		Missing: map[containertest.Feature]string{
 			containertest.Kernel:      "its programs are Go functions",
 			containertest.Terminal:    "its programs are Go functions",
-			containertest.Rotation:    "its log is one file",
 			containertest.UserNS:      "its programs are Go functions",
 			containertest.ExitOffline: "its programs have no process ID to signal",
 		},
@@ -95,12 +93,11 @@ func TestScript(t *testing.T) {
 				{Err: broken},
 				{Exits: true, ExitAfter: time.Hour, ExitCode: 3},
 				{Exits: true, OOM: true},
-				{IgnoreTERM: true, NeverReady: true},
-				{TermAfter: time.Second, ReadyAfter: time.Minute},
-				{Delay: time.Minute},
+				{IgnoreTERM: true},
+				{TermAfter: time.Second},
 			}[n-1]
 		}})
-		if s, err := start(t, r, "plain"); err != nil || s.Phase != container.Running || !r.Ready("plain") {
+		if s, err := start(t, r, "plain"); err != nil || s.Phase != container.Running {
 			t.Errorf("plain: %+v %v", s, err)
 		}
 		if _, err := start(t, r, "broken"); !errors.Is(err, broken) {
@@ -114,17 +111,13 @@ func TestScript(t *testing.T) {
 		if s := phase(t, r, "oom"); !s.OOM || s.ExitCode != 137 {
 			t.Errorf("oom: %+v", s)
 		}
-		began := time.Now()
-		if s, err := start(t, r, "slow-start"); err != nil || time.Since(began) != time.Minute || s.Started != began.Add(time.Minute) {
-			t.Errorf("slow start: %+v %v", s, err)
-		}
 		for _, id := range []string{"stubborn", "slow-end", "plain"} {
 			if err := r.Signal(t.Context(), id, syscall.SIGTERM); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if r.Ready("stubborn") || !r.Ready("slow-end") || phase(t, r, "plain").ExitCode != 143 {
-			t.Errorf("stubborn %v, slow-end %v, plain %+v", r.Ready("stubborn"), r.Ready("slow-end"), phase(t, r, "plain"))
+		if phase(t, r, "slow-end").Phase != container.Running || phase(t, r, "plain").ExitCode != 143 {
+			t.Errorf("slow-end %+v, plain %+v", phase(t, r, "slow-end"), phase(t, r, "plain"))
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -139,100 +132,45 @@ func TestScript(t *testing.T) {
 		if s := phase(t, r, "stubborn"); s.Phase != container.Running {
 			t.Errorf("stubborn: %+v", s)
 		}
-		if err := r.Exit("stubborn", 9); err != nil || phase(t, r, "stubborn").ExitCode != 9 {
-			t.Errorf("exit: %v %+v", err, phase(t, r, "stubborn"))
-		}
 	})
 }
 
-func TestStartCanceled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := New(Config{Script: func(int, container.Spec) Behaviour { return Behaviour{Delay: time.Hour} }})
-		sandbox, err := r.Prewarm(t.Context(), container.SandboxOptions{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if _, err := r.Start(ctx, spec("a", sandbox.ID)); !errors.Is(err, context.DeadlineExceeded) {
-			t.Error(err)
-		}
-		if list, err := r.List(t.Context()); err != nil || len(list) != 0 {
-			t.Errorf("%v %v", list, err)
-		}
-	})
-}
-
-func TestPrewarmFails(t *testing.T) {
-	full := holdfast.Errorf(holdfast.ErrUnavailable, "full")
-	r := New(Config{Prewarm: func(n int) error {
-		if n == 2 {
-			return full
-		}
-		return nil
-	}})
-	for n, want := range []error{nil, full, nil} {
-		if _, err := r.Prewarm(t.Context(), container.SandboxOptions{}); !errors.Is(err, want) {
-			t.Errorf("park %d: %v", n+1, err)
-		}
-	}
-}
-
-// TestChangesAreDeterministic runs one script twice on a clock that the test steps, without goroutines.
+// TestChangesAreDeterministic runs one script twice.
 func TestChangesAreDeterministic(t *testing.T) {
 	run := func() string {
 		var log strings.Builder
-		clock := &stepped{now: time.Unix(0, 0)}
-		r := New(Config{
-			Now: func() time.Time { return clock.now }, AfterFunc: clock.afterFunc,
-			Script: func(n int, _ container.Spec) Behaviour {
+		synctest.Test(t, func(t *testing.T) {
+			r := New(Config{Script: func(n int, _ container.Spec) Behaviour {
 				return Behaviour{Exits: n%2 == 0, ExitAfter: time.Duration(n)}
-			},
-			Changed: func(s container.Status) { fmt.Fprintln(&log, s.ID, s.Phase, s.PID, s.Finished.UnixNano()) },
-		})
-		for i := range 6 {
-			if _, err := start(t, r, fmt.Sprint("c", i)); err != nil {
+			}})
+			changes, err := r.Watch(t.Context())
+			if err != nil {
 				t.Fatal(err)
 			}
-		}
-		for range 8 {
-			clock.step()
-		}
-		r = r.Reboot()
-		if list, err := r.List(t.Context()); err != nil || len(list) != 0 {
-			t.Errorf("after a reboot: %v %v", list, err)
-		}
-		if r.Starts() != 6 {
-			t.Errorf("%d starts", r.Starts())
-		}
+			go func() {
+				for s := range changes {
+					fmt.Fprintln(&log, s.ID, s.Phase, s.PID, s.Finished.UnixNano())
+				}
+			}()
+			for i := range 6 {
+				if _, err := start(t, r, fmt.Sprint("c", i)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(8 * time.Nanosecond)
+			r = r.Reboot()
+			if list, err := r.List(t.Context()); err != nil || len(list) != 0 {
+				t.Errorf("after a reboot: %v %v", list, err)
+			}
+			if r.Starts() != 6 {
+				t.Errorf("%d starts", r.Starts())
+			}
+		})
 		return log.String()
 	}
 	first, again := run(), run()
 	if first != again || strings.Count(first, "exited") != 3 {
 		t.Errorf("first:\n%s\nagain:\n%s", first, again)
-	}
-}
-
-// stepped is a manually advanced clock.
-type stepped struct {
-	now    time.Time
-	timers []func()
-}
-
-func (c *stepped) afterFunc(d time.Duration, f func()) func() bool {
-	at, stopped := c.now.Add(d), false
-	c.timers = append(c.timers, func() {
-		if !stopped && c.now.Equal(at) {
-			f()
-		}
-	})
-	return func() bool { stopped = true; return true }
-}
-
-func (c *stepped) step() {
-	c.now = c.now.Add(1)
-	for _, f := range c.timers {
-		f()
 	}
 }
 

@@ -15,30 +15,20 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 	if err := r.lock(ctx); err != nil {
 		return container.Status{}, err
 	}
-	sandbox, err := r.m.takeLocked(spec)
+	defer r.m.mu.Unlock()
 	r.m.starts++
-	var behave Behaviour
-	if err == nil && r.m.cfg.Script != nil {
-		behave = r.m.cfg.Script(r.m.starts, spec)
-	}
-	r.m.mu.Unlock()
+	sandbox, err := r.m.takeLocked(spec)
 	if err != nil {
 		return container.Status{}, err
 	}
-	if err := r.m.wait(ctx, behave.Delay); err != nil {
-		return container.Status{}, err
+	var behave Behaviour
+	if r.m.cfg.Script != nil {
+		behave = r.m.cfg.Script(r.m.starts, spec)
 	}
 	if behave.Err != nil {
 		return container.Status{}, behave.Err
 	}
-	if err := r.lock(ctx); err != nil {
-		return container.Status{}, err
-	}
-	defer r.m.mu.Unlock()
-	if r.m.boxes[spec.ID] != nil {
-		return container.Status{}, holdfast.Errorf(holdfast.ErrConflict, "container %s already exists", spec.ID)
-	}
-	return r.m.runLocked(sandbox, spec, behave)
+	return r.m.runLocked(sandbox, spec, behave), nil
 }
 
 // takeLocked consumes the spec's sandbox and validates the spec.
@@ -59,33 +49,12 @@ func (m *machine) takeLocked(spec container.Spec) (container.Sandbox, error) {
 	return b.status.Sandbox, nil
 }
 
-// wait returns after d on the machine's clock, or with ctx's error.
-func (m *machine) wait(ctx context.Context, d time.Duration) error {
-	if d <= 0 {
-		return nil
-	}
-	done := make(chan struct{})
-	stop := m.cfg.AfterFunc(d, func() { close(done) })
-	defer stop()
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (m *machine) runLocked(sandbox container.Sandbox, spec container.Spec, behave Behaviour) (container.Status, error) {
-	now := m.cfg.Now()
-	output, err := newOutput(m.cfg.Now, spec.Log.Path)
-	if err != nil {
-		return container.Status{}, err
-	}
+func (m *machine) runLocked(sandbox container.Sandbox, spec container.Spec, behave Behaviour) container.Status {
 	b := &box{
-		spec: spec, behaviour: behave, readyAt: now.Add(behave.ReadyAfter), output: output,
+		spec: spec, behaviour: behave, output: newOutput(spec.Log),
 		signals: make(chan syscall.Signal, 64), killed: make(chan struct{}), ended: make(chan struct{}),
 		status: container.Status{
-			ID: spec.ID, Phase: container.Running, PID: 100000 + m.starts, Started: now, Sandbox: sandbox, Labels: spec.Labels,
+			ID: spec.ID, Phase: container.Running, PID: 100000 + m.starts, Started: time.Now(), Sandbox: sandbox, Labels: spec.Labels,
 		},
 	}
 	b.stdinEnd, b.stdin = io.Pipe()
@@ -93,7 +62,7 @@ func (m *machine) runLocked(sandbox container.Sandbox, spec container.Spec, beha
 		b.stdin.Close()
 	}
 	m.boxes[spec.ID] = b
-	m.publishLocked(b)
+	m.hub.Publish(b.status)
 	switch {
 	case behave.Program != nil:
 		go m.program(b)
@@ -102,13 +71,13 @@ func (m *machine) runLocked(sandbox container.Sandbox, spec container.Spec, beha
 	case behave.Exits:
 		m.exitAfterLocked(b, behave.ExitAfter, behave.ExitCode, false)
 	}
-	return b.status, nil
+	return b.status
 }
 
 // program runs the box's Go function as its process.
 func (m *machine) program(b *box) {
 	code := b.behaviour.Program(Process{
-		Spec: b.spec, Stdin: b.stdinEnd, Stdout: b.output.stream("stdout"), Stderr: b.output.stream("stderr"),
+		Spec: b.spec, Stdin: b.stdinEnd, Stdout: stream{b.output, b.output.stdout}, Stderr: stream{b.output, b.output.stderr},
 		Signals: b.signals, Killed: b.killed,
 	})
 	m.mu.Lock()
@@ -122,20 +91,20 @@ func (m *machine) exitAfterLocked(b *box, d time.Duration, code int, oom bool) {
 		m.exitLocked(b, code, oom)
 		return
 	}
-	b.stops = append(b.stops, m.cfg.AfterFunc(d, func() {
+	b.stops = append(b.stops, time.AfterFunc(d, func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.exitLocked(b, code, oom)
-	}))
+	}).Stop)
 }
 
 func (m *machine) exitLocked(b *box, code int, oom bool) {
 	if b.status.Phase == container.Exited || m.boxes[b.status.ID] != b {
 		return
 	}
-	b.status.Phase, b.status.ExitCode, b.status.OOM, b.status.Finished = container.Exited, code, oom, m.cfg.Now()
+	b.status.Phase, b.status.ExitCode, b.status.OOM, b.status.Finished = container.Exited, code, oom, time.Now()
 	b.release()
-	m.publishLocked(b)
+	m.hub.Publish(b.status)
 }
 
 // release stops b's timers and closes its streams.
@@ -235,13 +204,8 @@ func (r *Runtime) Stats(ctx context.Context, id string) (container.Stats, error)
 		return container.Stats{}, err
 	}
 	defer r.m.mu.Unlock()
-	b, err := r.m.running(id)
-	if err != nil {
-		return container.Stats{}, err
-	}
-	stats := b.behaviour.Stats
-	stats.Time = r.m.cfg.Now()
-	return stats, nil
+	_, err := r.m.running(id)
+	return container.Stats{Time: time.Now()}, err
 }
 
 // Pause implements container.Runtime.
@@ -265,7 +229,7 @@ func (r *Runtime) phase(ctx context.Context, id string, phase container.Phase) e
 	}
 	if b.status.Phase != phase {
 		b.status.Phase = phase
-		r.m.publishLocked(b)
+		r.m.hub.Publish(b.status)
 	}
 	return nil
 }

@@ -282,7 +282,7 @@ func TestExec(t *testing.T) {
 func TestTapsAreReleased(t *testing.T) {
 	s := NewStream("stdout", nil, NewLog(container.Log{}, at))
 	for name, release := range map[string]func(*os.File){
-		"output": func(*os.File) { s.take([]byte("x")) },
+		"output": func(*os.File) { s.Write([]byte("x")) },
 		"detach": s.Detach,
 	} {
 		tap, err := s.Attach()

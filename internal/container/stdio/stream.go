@@ -71,15 +71,15 @@ func (s *Stream) read(fd int) error {
 	if n == 0 {
 		return io.EOF
 	}
-	if s.Redirect != nil {
-		_, err = s.Redirect.Write((*buf)[:n])
-		return err
-	}
-	s.take((*buf)[:n])
-	return nil
+	_, err = s.Write((*buf)[:n])
+	return err
 }
 
-func (s *Stream) take(data []byte) {
+// Write delivers data as if it had been read from the source. Calls must not overlap with each other or with Run.
+func (s *Stream) Write(data []byte) (int, error) {
+	if s.Redirect != nil {
+		return s.Redirect.Write(data)
+	}
 	s.mu.Lock()
 	for r, w := range s.taps {
 		if err := send(w, data); err != nil {
@@ -88,6 +88,7 @@ func (s *Stream) take(data []byte) {
 	}
 	s.mu.Unlock()
 	s.log.write(s.name, s.split(data))
+	return len(data), nil
 }
 
 // split splits the buffered partial line plus data into entries, and buffers any incomplete last
