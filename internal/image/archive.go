@@ -256,13 +256,7 @@ func (s *Store) importSavedOne(ctx context.Context, a *archive, ref Ref, config 
 		}
 		files, digests = append(files, f), append(digests, f.digest)
 	}
-	release := s.pin(digests...)
-	img, err := s.importFiles(ctx, ref, files, report)
-	release()
-	if err != nil {
-		err = errors.Join(err, s.removeUnreferenced(digests))
-	}
-	return img, err
+	return s.withBlobs(digests, func() (Image, error) { return s.importFiles(ctx, ref, files, report) })
 }
 
 // importFiles imports an image from files: first the config, then the layers.

@@ -10,25 +10,15 @@ import (
 // assemble unpacks the image with the given digest and adds it to the index under ref. Its blobs
 // must already be in the store.
 func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *reporter) (Image, error) {
-	rec := record{Manifest: digest, Imported: true}
-	m, err := s.storedManifest(digest)
+	top, err := s.storedManifest(digest)
 	if err != nil {
 		return Image{}, err
 	}
-	if m.index != nil {
-		d, err := choose(m.index, s.opt.Platform)
-		if err != nil {
-			return Image{}, err
-		}
-		rec.Manifest = d.Digest.String()
-		if m, err = s.storedManifest(rec.Manifest); err != nil {
-			return Image{}, err
-		}
-		if m.image == nil {
-			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", rec.Manifest)
-		}
+	m, rec, err := s.platformImage(digest, top, s.storedManifest)
+	if err != nil {
+		return Image{}, err
 	}
-	rec.Config, rec.Layers = m.image.Config.Digest.String(), layersOf(m.image)
+	rec.Imported = true
 	release := s.pin(rec.content(digest)...)
 	defer release()
 	for _, d := range rec.content(digest) {
@@ -40,7 +30,7 @@ func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *re
 	if err != nil {
 		return Image{}, err
 	}
-	cfg, err := s.parseConfig(data, m.image)
+	cfg, err := s.parseConfig(data, m)
 	if err != nil {
 		return Image{}, err
 	}

@@ -16,11 +16,7 @@ import (
 // `docker load`. For a multi-platform image it writes this platform's image and the index, so that
 // the digest is unchanged. It returns ErrNotFound if the store does not have the image.
 func (s *Store) Export(ctx context.Context, ref string, w io.Writer) error {
-	r, err := ParseRef(ref)
-	if err != nil {
-		return err
-	}
-	digest, rec, err := s.find(r)
+	r, digest, rec, err := s.lookup(ref)
 	if err != nil {
 		return err
 	}

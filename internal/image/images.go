@@ -1,12 +1,12 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
-	"sort"
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -17,11 +17,7 @@ import (
 // Get returns the image that ref names, without pulling. It returns ErrNotFound if the store does
 // not have it.
 func (s *Store) Get(ctx context.Context, ref string) (Image, error) {
-	r, err := ParseRef(ref)
-	if err != nil {
-		return Image{}, err
-	}
-	digest, rec, err := s.find(r)
+	r, digest, rec, err := s.lookup(ref)
 	if err != nil {
 		return Image{}, err
 	}
@@ -31,10 +27,7 @@ func (s *Store) Get(ctx context.Context, ref string) (Image, error) {
 
 // Has reports whether the store has the image that ref names. It reads no files.
 func (s *Store) Has(ref string) bool {
-	r, err := ParseRef(ref)
-	if err == nil {
-		_, _, err = s.find(r)
-	}
+	_, _, _, err := s.lookup(ref)
 	return err == nil
 }
 
@@ -51,15 +44,8 @@ func (s *Store) describe(ctx context.Context, ref Ref, digest string, rec record
 			return Image{}, fmt.Errorf("image %s: %w", ref, err)
 		}
 	}
-	img := Image{
-		Ref: ref.String(), Digest: digest, Manifest: rec.Manifest, Config: cfg, Layers: rec.Layers,
-		Size: rec.ContentBytes + rec.RootfsBytes, Created: cfg.Created.Time, Pulled: s.pulled(ref), Imported: rec.Imported,
-	}
-	if s.plain {
-		img.Dirs = []string{s.path(rootfsDir, rec.Rootfs)}
-	} else {
-		img.EROFS = s.path(rootfsDir, rec.Rootfs)
-	}
+	img := s.imageOf(ref.String(), digest, rec)
+	img.Config, img.Created, img.Pulled = cfg, cfg.Created.Time, s.pulled(ref)
 	var err error
 	img.Architectures, err = s.architectures(digest, rec)
 	return img, err
@@ -111,30 +97,29 @@ func (s *Store) List(ctx context.Context) ([]Image, error) {
 	named := map[string]bool{}
 	for ref, to := range idx.Refs {
 		named[to.Digest] = true
-		img, err := s.list(ref, to.Digest, idx.Images[to.Digest])
-		if err != nil {
-			return nil, err
-		}
+		img := s.imageOf(ref, to.Digest, idx.Images[to.Digest])
 		img.Pulled = to.Pulled
 		images = append(images, img)
 	}
 	for digest, rec := range idx.Images {
-		if named[digest] {
-			continue
+		if !named[digest] {
+			images = append(images, s.imageOf("", digest, rec))
 		}
-		img, err := s.list("", digest, rec)
-		if err != nil {
+	}
+	for i := range images {
+		img := &images[i]
+		err := s.decodeBlob(idx.Images[img.Digest].Config, &img.Config)
+		if err != nil && !errors.Is(err, holdfast.ErrNotFound) { // it may have been removed since the index was read
 			return nil, err
 		}
-		images = append(images, img)
+		img.Created = img.Config.Created.Time
 	}
-	sort.Slice(images, func(i, j int) bool {
-		return images[i].Ref < images[j].Ref || images[i].Ref == images[j].Ref && images[i].Digest < images[j].Digest
-	})
+	slices.SortFunc(images, func(a, b Image) int { return cmp.Or(cmp.Compare(a.Ref, b.Ref), cmp.Compare(a.Digest, b.Digest)) })
 	return images, ctx.Err()
 }
 
-func (s *Store) list(ref, digest string, rec record) (Image, error) {
+// imageOf returns the parts of an Image that its record has.
+func (s *Store) imageOf(ref, digest string, rec record) Image {
 	img := Image{
 		Ref: ref, Digest: digest, Manifest: rec.Manifest, Layers: rec.Layers,
 		Size: rec.ContentBytes + rec.RootfsBytes, Imported: rec.Imported,
@@ -144,12 +129,7 @@ func (s *Store) list(ref, digest string, rec record) (Image, error) {
 	} else {
 		img.EROFS = s.path(rootfsDir, rec.Rootfs)
 	}
-	err := s.decodeBlob(rec.Config, &img.Config)
-	img.Created = img.Config.Created.Time
-	if errors.Is(holdfast.KindOf(err), holdfast.ErrNotFound) { // removed since the index was read
-		err = nil
-	}
-	return img, err
+	return img
 }
 
 // Tag adds the name newRef to the image that ref names. An image that had this name loses it.
@@ -185,11 +165,7 @@ func (s *Store) Tag(_ context.Context, ref, newRef string) error {
 // next Prune frees the space. Remove returns ErrNotFound if there is no such image and ErrConflict
 // if the image is in use.
 func (s *Store) Remove(_ context.Context, ref string) error {
-	r, err := ParseRef(ref)
-	if err != nil {
-		return err
-	}
-	digest, _, err := s.find(r)
+	r, digest, _, err := s.lookup(ref)
 	if err != nil {
 		return err
 	}

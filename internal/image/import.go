@@ -124,47 +124,52 @@ func (s *Store) importRootfs(ctx context.Context, r io.Reader, ref Ref, report *
 		History: []v1.History{{CreatedBy: "holdfast image import"}}, // buildah needs one entry per layer in a base image
 	}
 	layer := v1.Descriptor{MediaType: types.OCILayerZStd, Size: size, Digest: mustHash(digest)}
-	img, err := s.importImage(ctx, ref, cfg, []v1.Descriptor{layer}, report)
-	if err != nil {
-		return Image{}, errors.Join(err, s.removeUnreferenced([]string{digest}))
+	img, err := s.withBlobs([]string{digest}, func() (Image, error) { return s.importImage(ctx, ref, cfg, layer, report) })
+	if err == nil {
+		report.report(Progress{Step: Done, Text: img.Ref})
 	}
-	report.report(Progress{Step: Done, Text: img.Ref})
+	return img, err
+}
+
+// withBlobs pins digests while add runs. If add fails, it removes those that nothing references.
+func (s *Store) withBlobs(digests []string, add func() (Image, error)) (Image, error) {
+	release := s.pin(digests...)
+	img, err := add()
+	release()
+	if err != nil {
+		return Image{}, errors.Join(err, s.removeUnreferenced(digests))
+	}
 	return img, nil
 }
 
-// importImage writes a config and manifest for stored layers, and adds the image.
-func (s *Store) importImage(ctx context.Context, ref Ref, cfg v1.ConfigFile, layers []v1.Descriptor, report *reporter) (Image, error) {
-	data, err := json.Marshal(cfg)
+// importImage writes a config and manifest for a stored layer, and adds the image.
+func (s *Store) importImage(ctx context.Context, ref Ref, cfg v1.ConfigFile, layer v1.Descriptor, report *reporter) (Image, error) {
+	config, err := s.putJSON(ctx, types.OCIConfigJSON, cfg)
 	if err != nil {
 		return Image{}, err
 	}
-	config, err := s.putBytes(ctx, data)
-	if err != nil {
-		return Image{}, err
-	}
-	return s.importManifest(ctx, ref, v1.Descriptor{
-		MediaType: types.OCIConfigJSON, Size: int64(len(data)), Digest: mustHash(config),
-	}, layers, report)
+	return s.withBlobs([]string{config.Digest.String()}, func() (Image, error) {
+		return s.importManifest(ctx, ref, config, []v1.Descriptor{layer}, report)
+	})
 }
 
 func (s *Store) importManifest(ctx context.Context, ref Ref, config v1.Descriptor, layers []v1.Descriptor, report *reporter) (Image, error) {
-	data, err := json.Marshal(v1.Manifest{SchemaVersion: 2, MediaType: types.OCIManifestSchema1, Config: config, Layers: layers})
+	m, err := s.putJSON(ctx, types.OCIManifestSchema1, v1.Manifest{SchemaVersion: 2, MediaType: types.OCIManifestSchema1, Config: config, Layers: layers})
 	if err != nil {
 		return Image{}, err
+	}
+	digest := m.Digest.String()
+	return s.withBlobs([]string{digest}, func() (Image, error) { return s.assemble(ctx, ref, digest, report) })
+}
+
+// putJSON stores v as a blob.
+func (s *Store) putJSON(ctx context.Context, mediaType types.MediaType, v any) (v1.Descriptor, error) {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return v1.Descriptor{}, err
 	}
 	digest, err := s.putBytes(ctx, data)
-	if err != nil {
-		return Image{}, err
-	}
-	img, err := s.assemble(ctx, ref, digest, report)
-	if err != nil {
-		brought := []string{digest, config.Digest.String()}
-		for _, l := range layers {
-			brought = append(brought, l.Digest.String())
-		}
-		return Image{}, errors.Join(err, s.removeUnreferenced(brought))
-	}
-	return img, nil
+	return v1.Descriptor{MediaType: mediaType, Size: int64(len(data)), Digest: mustHash(digest)}, err
 }
 
 // compress writes r to w with zstd.

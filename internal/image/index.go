@@ -92,10 +92,6 @@ func (idx index) clone() index {
 func (s *Store) change(fn func(*index) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.changeLocked(fn)
-}
-
-func (s *Store) changeLocked(fn func(*index) error) error {
 	next := s.idx.clone()
 	if err := fn(&next); err != nil {
 		return err
@@ -112,6 +108,14 @@ func (s *Store) changeLocked(fn func(*index) error) error {
 		return fmt.Errorf("write index: %w", err)
 	}
 	return nil
+}
+
+// lookup parses ref and finds its image.
+func (s *Store) lookup(ref string) (r Ref, digest string, rec record, err error) {
+	if r, err = ParseRef(ref); err == nil {
+		digest, rec, err = s.find(r)
+	}
+	return r, digest, rec, err
 }
 
 // find returns the image that ref names: by digest if it has one, otherwise by tag.

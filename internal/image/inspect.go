@@ -24,11 +24,7 @@ type Details struct {
 
 // Inspect reads the stored image ref, and those of files that it has. It returns ErrNotFound if the store does not have it.
 func (s *Store) Inspect(ref string, files ...string) (Details, error) {
-	r, err := ParseRef(ref)
-	if err != nil {
-		return Details{}, err
-	}
-	digest, rec, err := s.find(r)
+	_, digest, rec, err := s.lookup(ref)
 	if err != nil {
 		return Details{}, err
 	}

@@ -2,7 +2,6 @@ package image
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -68,48 +67,20 @@ func layoutNames(d v1.Descriptor) []string {
 }
 
 func (s *Store) importLayoutOne(ctx context.Context, a *archive, ref Ref, top string, report *reporter) (Image, error) {
-	digests, err := s.layoutContent(a, top)
+	m, err := a.manifest(top)
 	if err != nil {
 		return Image{}, err
 	}
-	release := s.pin(digests...)
-	err = s.storeFiles(a, digests)
-	var img Image
-	if err == nil {
-		img, err = s.assemble(ctx, ref, top, report)
-	}
-	release()
+	_, rec, err := s.platformImage(top, m, a.manifest)
 	if err != nil {
-		err = errors.Join(err, s.removeUnreferenced(digests))
+		return Image{}, err
 	}
-	return img, err
-}
-
-// layoutContent returns the digests of all blobs of the archived image top.
-func (s *Store) layoutContent(a *archive, top string) ([]string, error) {
-	digests := []string{top}
-	m, err := a.manifest(top)
-	if err != nil {
-		return nil, err
-	}
-	if m.index != nil {
-		d, err := choose(m.index, s.opt.Platform)
-		if err != nil {
-			return nil, err
+	return s.withBlobs(rec.content(top), func() (Image, error) {
+		if err := s.storeFiles(a, rec.content(top)); err != nil {
+			return Image{}, err
 		}
-		digests = append(digests, d.Digest.String())
-		if m, err = a.manifest(d.Digest.String()); err != nil {
-			return nil, err
-		}
-	}
-	if m.image == nil {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", top)
-	}
-	digests = append(digests, m.image.Config.Digest.String())
-	for _, l := range m.image.Layers {
-		digests = append(digests, l.Digest.String())
-	}
-	return digests, nil
+		return s.assemble(ctx, ref, top, report)
+	})
 }
 
 func (a *archive) manifest(digest string) (manifest, error) {

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"sort"
@@ -104,6 +105,25 @@ func checkDescriptors(ds []v1.Descriptor) error {
 	return nil
 }
 
+// platformImage returns this platform's image manifest, and the record of its blobs. m is the manifest or index with the given
+// digest, and load reads an entry of an index.
+func (s *Store) platformImage(digest string, m manifest, load func(digest string) (manifest, error)) (*v1.Manifest, record, error) {
+	if m.index != nil {
+		d, err := choose(m.index, s.opt.Platform)
+		if err != nil {
+			return nil, record{}, err
+		}
+		digest = d.Digest.String()
+		if m, err = load(digest); err != nil {
+			return nil, record{}, err
+		}
+	}
+	if m.image == nil {
+		return nil, record{}, holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", digest)
+	}
+	return m.image, record{Manifest: digest, Config: m.image.Config.Digest.String(), Layers: layersOf(m.image)}, nil
+}
+
 // choose returns the entry of index for platform want.
 func choose(index *v1.IndexManifest, want v1.Platform) (v1.Descriptor, error) {
 	var offered []string
@@ -145,12 +165,8 @@ func (s *Store) parseConfig(data []byte, m *v1.Manifest) (*v1.ConfigFile, error)
 			return nil, err
 		}
 	}
-	if cfg.OS == "" {
-		cfg.OS = s.opt.Platform.OS
-	}
-	if cfg.Architecture == "" {
-		cfg.Architecture = s.opt.Platform.Architecture
-	}
+	cfg.OS = cmp.Or(cfg.OS, s.opt.Platform.OS)
+	cfg.Architecture = cmp.Or(cfg.Architecture, s.opt.Platform.Architecture)
 	p := v1.Platform{OS: cfg.OS, Architecture: cfg.Architecture, Variant: cfg.Variant}
 	if !runsOn(p, s.opt.Platform) {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "image is for %s, this node is %s", p, s.opt.Platform)

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -76,7 +77,7 @@ func (s *Store) pullFrom(ctx context.Context, src *sources, ref Ref, report *rep
 	p := &pull{store: s, src: src, report: report}
 	if err := src.try(ctx, 0, func(repo *repository) error {
 		report.report(Progress{Step: Resolving, Text: repo.name})
-		p.repo, p.rec = repo, record{}
+		p.repo = repo
 		return s.unlessStalled(ctx, repo.name, func(ctx context.Context) error { return p.resolve(ctx, ref) })
 	}); err != nil {
 		return Image{}, err
@@ -132,33 +133,20 @@ type pull struct {
 
 // resolve fetches and verifies everything except the layers.
 func (p *pull) resolve(ctx context.Context, ref Ref) error {
-	which := ref.Tag
-	if ref.Digest != "" {
-		which = ref.Digest
-	}
-	data, m, err := p.repo.manifest(ctx, which, ref.Digest)
+	data, top, err := p.repo.manifest(ctx, cmp.Or(ref.Digest, ref.Tag), ref.Digest)
 	if err != nil {
 		return err
 	}
 	p.digest, p.documents = digestOf(data), [][]byte{data}
-	p.rec.Manifest, p.rec.Imported = p.digest, m.imported
-	if m.index != nil {
-		d, err := choose(m.index, p.store.opt.Platform)
-		if err != nil {
-			return err
-		}
-		p.rec.Manifest = d.Digest.String()
-		if data, m, err = p.repo.manifest(ctx, p.rec.Manifest, p.rec.Manifest); err != nil {
-			return err
-		}
-		if m.image == nil {
-			return holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", p.rec.Manifest)
-		}
+	p.manifest, p.rec, err = p.store.platformImage(p.digest, top, func(digest string) (manifest, error) {
+		data, m, err := p.repo.manifest(ctx, digest, digest)
 		p.documents = append(p.documents, data)
+		return m, err
+	})
+	if err != nil {
+		return err
 	}
-	p.manifest = m.image
-	p.rec.Layers = layersOf(m.image)
-	p.rec.Config = m.image.Config.Digest.String()
+	p.rec.Imported = top.imported
 	return p.resolveConfig(ctx)
 }
 

@@ -19,11 +19,7 @@ import (
 // have the image, ErrInvalid if the name has no registry or the registry rejects the push, and
 // ErrUnavailable if the registry is unreachable.
 func (s *Store) Push(ctx context.Context, ref string, auth Auth, progress ProgressFunc) error {
-	r, err := ParseRef(ref)
-	if err != nil {
-		return err
-	}
-	digest, rec, err := s.find(r)
+	r, digest, rec, err := s.lookup(ref)
 	if err != nil {
 		return err
 	}
@@ -38,11 +34,7 @@ func (s *Store) Push(ctx context.Context, ref string, auth Auth, progress Progre
 }
 
 func (s *Store) push(ctx context.Context, ref Ref, rec record, auth Auth, report *reporter) error {
-	var opts []name.Option
-	if s.isPlainHTTP(ref.Host()) {
-		opts = append(opts, name.Insecure)
-	}
-	to, err := name.NewTag(registryHost(ref.Host())+"/"+ref.Path()+":"+ref.Tag, opts...)
+	to, err := name.NewTag(registryHost(ref.Host())+"/"+ref.Path()+":"+ref.Tag, nameOptions(ref.Host())...)
 	if err != nil {
 		return holdfast.Errorf(holdfast.ErrInvalid, "parse name: %w", err)
 	}

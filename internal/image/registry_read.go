@@ -3,6 +3,7 @@ package image
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
@@ -108,12 +109,7 @@ func (g *server) tags(w http.ResponseWriter, r *http.Request, rt route) error {
 func (s *Store) names() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	names := make([]string, 0, len(s.idx.Refs))
-	for name := range s.idx.Refs {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
+	return slices.Sorted(maps.Keys(s.idx.Refs))
 }
 
 func (g *server) catalog(w http.ResponseWriter, r *http.Request) error {

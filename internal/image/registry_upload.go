@@ -162,8 +162,7 @@ func (u *upload) accepted(w http.ResponseWriter, status int) {
 
 func (g *server) patch(w http.ResponseWriter, r *http.Request, u *upload) error {
 	if err := g.receive(r, u); err != nil {
-		var e *apiError
-		if e = asAPIError(err); e.status == http.StatusRequestedRangeNotSatisfiable {
+		if asAPIError(err).status == http.StatusRequestedRangeNotSatisfiable {
 			w.Header().Set("Location", "/v2/"+u.repo+"/blobs/uploads/"+u.id)
 			w.Header().Set("Range", fmt.Sprintf("0-%d", max(0, u.size-1)))
 		}

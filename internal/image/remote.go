@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -67,11 +68,7 @@ type repository struct {
 
 // connect logs in to the registry at host for pulling from the repository path.
 func (s *Store) connect(ctx context.Context, host, path string, auth Auth) (*repository, error) {
-	var opts []name.Option
-	if s.isPlainHTTP(host) {
-		opts = append(opts, name.Insecure)
-	}
-	repo, err := name.NewRepository(host+"/"+path, opts...)
+	repo, err := name.NewRepository(host+"/"+path, nameOptions(host)...)
 	if err != nil {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "parse repository: %w", err)
 	}
@@ -83,22 +80,15 @@ func (s *Store) connect(ctx context.Context, host, path string, auth Auth) (*rep
 	return &repository{name: host, client: &http.Client{Transport: rt}, base: base}, nil
 }
 
-// isPlainHTTP reports whether host may be contacted without TLS: it is loopback or listed in
-// Options.Insecure.
-func (s *Store) isPlainHTTP(host string) bool {
-	name := host
+// nameOptions lets the registry at host be contacted without TLS if it is on loopback.
+func nameOptions(host string) []name.Option {
 	if i := strings.LastIndexByte(host, ':'); i > 0 && !strings.HasSuffix(host, "]") {
-		name = host[:i]
+		host = host[:i]
 	}
-	if name == "localhost" || name == "[::1]" || strings.HasPrefix(name, "127.") {
-		return true
+	if host == "localhost" || host == "[::1]" || strings.HasPrefix(host, "127.") {
+		return []name.Option{name.Insecure}
 	}
-	for _, insecure := range s.opt.Insecure {
-		if insecure == host {
-			return true
-		}
-	}
-	return false
+	return nil
 }
 
 // get sends a GET for path under the repository. Any status other than 200, 206 and 416 is an
@@ -110,9 +100,7 @@ func (r *repository) get(ctx context.Context, path string, header http.Header) (
 	if err != nil {
 		return nil, err
 	}
-	for key, values := range header {
-		req.Header[key] = values
-	}
+	maps.Copy(req.Header, header)
 	resp, err := r.client.Do(req)
 	if err != nil {
 		return nil, remoteError(err)

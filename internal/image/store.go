@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +40,6 @@ type Options struct {
 	// Grace is how long unreferenced blobs are kept for unfinished pushes and pulls; default 1h.
 	Grace     time.Duration
 	Transport http.RoundTripper // to registries; default: http.DefaultTransport
-	Insecure  []string          // registries (host:port) without TLS, in addition to loopback
 	Now       func() time.Time  // default time.Now
 }
 
@@ -50,11 +50,11 @@ func (o Options) withDefaults() Options {
 	if o.Platform.OS == "" {
 		o.Platform = v1.Platform{OS: "linux", Architecture: runtime.GOARCH}
 	}
-	o.Parallel = defaultTo(o.Parallel, 4)
-	o.Attempts = defaultTo(o.Attempts, 5)
-	o.Backoff = defaultTo(o.Backoff, 300*time.Millisecond)
-	o.Stall = defaultTo(o.Stall, 30*time.Second)
-	o.Grace = defaultTo(o.Grace, time.Hour)
+	o.Parallel = cmp.Or(o.Parallel, 4)
+	o.Attempts = cmp.Or(o.Attempts, 5)
+	o.Backoff = cmp.Or(o.Backoff, 300*time.Millisecond)
+	o.Stall = cmp.Or(o.Stall, 30*time.Second)
+	o.Grace = cmp.Or(o.Grace, time.Hour)
 	if o.Transport == nil {
 		o.Transport = http.DefaultTransport
 	}
@@ -62,14 +62,6 @@ func (o Options) withDefaults() Options {
 		o.Now = time.Now
 	}
 	return o
-}
-
-func defaultTo[T comparable](v, def T) T {
-	var zero T
-	if v == zero {
-		return def
-	}
-	return v
 }
 
 // Store is a node's image store. Only one process may have it open. It is safe for concurrent use.
@@ -197,51 +189,28 @@ func (s *Store) pin(names ...string) (release func()) {
 
 // keyLocks is a set of mutexes by key, with cancelable waiting.
 type keyLocks struct {
-	mu    sync.Mutex
-	locks map[string]*keyLock
-}
-
-type keyLock struct {
-	held    chan struct{} // holds a token while free
-	waiters int
+	held sync.Map // by key, a channel that is closed on unlock
 }
 
 // lock blocks until it acquires the lock for key or ctx is done. If it has to wait, it first calls
 // waiting, which may be nil.
 func (k *keyLocks) lock(ctx context.Context, key string, waiting func()) (unlock func(), err error) {
-	k.mu.Lock()
-	l := k.locks[key]
-	if l == nil {
-		if k.locks == nil {
-			k.locks = map[string]*keyLock{}
+	released := make(chan struct{})
+	for first := true; ; first = false {
+		other, taken := k.held.LoadOrStore(key, released)
+		if !taken {
+			return func() {
+				k.held.Delete(key)
+				close(released)
+			}, nil
 		}
-		l = &keyLock{held: make(chan struct{}, 1)}
-		l.held <- struct{}{}
-		k.locks[key] = l
-	}
-	l.waiters++
-	k.mu.Unlock()
-	select {
-	case <-l.held:
-		return func() { l.held <- struct{}{}; k.leave(key, l) }, nil
-	default:
-	}
-	if waiting != nil {
-		waiting()
-	}
-	select {
-	case <-l.held:
-		return func() { l.held <- struct{}{}; k.leave(key, l) }, nil
-	case <-ctx.Done():
-		k.leave(key, l)
-		return nil, context.Cause(ctx)
-	}
-}
-
-func (k *keyLocks) leave(key string, l *keyLock) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if l.waiters--; l.waiters == 0 {
-		delete(k.locks, key)
+		if first && waiting != nil {
+			waiting()
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
 	}
 }

@@ -214,28 +214,18 @@ func (m *Manager) view(img image.Image) api.Image {
 	}
 }
 
-// imageUse is the set of images that releases in history reference.
-type imageUse struct{ digests map[string]bool }
+// imageUse is the set of images that releases in history reference: by digest, or by name if they have none.
+type imageUse map[string]bool
 
 func (m *Manager) used() imageUse {
-	use := imageUse{map[string]bool{}}
-	for _, r := range m.state.Snapshot().Releases.All("") {
-		for _, ref := range r.Spec.ImageRefs() {
-			use.add(*ref)
+	use := imageUse{}
+	for _, ref := range imagesOf(m.state.Snapshot()) {
+		if _, digest, ok := strings.Cut(ref, "@"); ok {
+			ref = digest
 		}
+		use[ref] = true
 	}
 	return use
 }
 
-// add records a reference by its digest, or by its name if it has none.
-func (u imageUse) add(ref string) {
-	if ref == "" {
-		return
-	}
-	if _, digest, ok := strings.Cut(ref, "@"); ok {
-		ref = digest
-	}
-	u.digests[ref] = true
-}
-
-func (u imageUse) keeps(ref, digest string) bool { return u.digests[digest] || u.digests[ref] }
+func (u imageUse) keeps(ref, digest string) bool { return u[digest] || u[ref] }

@@ -245,3 +245,12 @@ func (l *limitedMemory) Put(r io.Reader, size int64) (Handle, error) {
 	}
 	return l.memory.Put(r, size)
 }
+
+// Resolve returns the node at path, following symbolic links inside the tree, or nil when there is none.
+func (t *Tree) Resolve(path string) *Node {
+	n, err := t.walk(strings.Split(path, "/"), false)
+	if err != nil {
+		return nil
+	}
+	return n
+}

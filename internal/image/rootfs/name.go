@@ -39,15 +39,6 @@ func split(path string) ([]string, error) {
 	return parts, nil
 }
 
-// Resolve returns the node at path, following symbolic links inside the tree, or nil when there is none.
-func (t *Tree) Resolve(path string) *Node {
-	n, err := t.walk(strings.Split(path, "/"), false)
-	if err != nil {
-		return nil
-	}
-	return n
-}
-
 // parent returns the directory that contains the last component of parts, following symlinks within
 // the tree. It creates missing directories and marks the whole path as touched by the current
 // layer.

@@ -8,7 +8,8 @@ package rootfs
 
 import (
 	"io"
-	"sort"
+	"maps"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -57,14 +58,7 @@ func (n *Node) IsDir() bool { return n.Type() == unix.S_IFDIR }
 func (n *Node) IsRegular() bool { return n.Type() == unix.S_IFREG }
 
 // Names returns the names in directory n, sorted bytewise.
-func (n *Node) Names() []string {
-	names := make([]string, 0, len(n.children))
-	for name := range n.children {
-		names = append(names, name)
-	}
-	sort.Strings(names)
-	return names
-}
+func (n *Node) Names() []string { return slices.Sorted(maps.Keys(n.children)) }
 
 // Child returns what directory n has under name, or nil.
 func (n *Node) Child(name string) *Node {
