@@ -108,16 +108,16 @@ func (b *builder) report(text string) {
 
 func (b *builder) has(ref string) bool { return !b.Rebuild && b.Digest != nil && b.Digest(ref) != "" }
 
-// key hashes inputs into a tag. The inputs must marshal deterministically.
-func key(inputs ...any) (string, error) {
+// key hashes inputs into a tag. The inputs must be plain data that marshals deterministically.
+func key(inputs ...any) string {
 	h := sha256.New()
 	enc := json.NewEncoder(h)
 	for _, in := range append([]any{format}, inputs...) {
 		if err := enc.Encode(in); err != nil {
-			return "", err
+			panic(err)
 		}
 	}
-	return hex.EncodeToString(h.Sum(nil))[:32], nil
+	return hex.EncodeToString(h.Sum(nil))[:32]
 }
 
 // cached returns the image with the given tag. Unless the agent or the cache has it, cached calls

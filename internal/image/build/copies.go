@@ -54,12 +54,13 @@ func hashCopies(copies map[string]string) (out []copied, newest int64, err error
 	return out, newest, nil
 }
 
-func hashTree(h io.Writer, root string) (newest int64, err error) {
-	err = filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+// walkCopy calls visit for each file under root, with its path relative to root. It follows symlinks, as the copy does.
+func walkCopy(root string, visit func(path, rel string, info fs.FileInfo) error) error {
+	return filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		info, err := os.Stat(path) // follow symlinks, as the copy does
+		info, err := os.Stat(path)
 		if err != nil {
 			return err
 		}
@@ -67,6 +68,12 @@ func hashTree(h io.Writer, root string) (newest int64, err error) {
 		if err != nil {
 			return err
 		}
+		return visit(path, rel, info)
+	})
+}
+
+func hashTree(h io.Writer, root string) (newest int64, err error) {
+	err = walkCopy(root, func(path, rel string, info fs.FileInfo) error {
 		fmt.Fprintf(h, "%q %v\n", rel, info.Mode())
 		if !info.Mode().IsRegular() {
 			return nil
@@ -100,18 +107,7 @@ func writeCopies(w io.Writer, copies []copied) error {
 }
 
 func writeTree(tw *tar.Writer, c copied) error {
-	return filepath.WalkDir(c.from, func(path string, _ fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		info, err := os.Stat(path)
-		if err != nil {
-			return err
-		}
-		rel, err := filepath.Rel(c.from, path)
-		if err != nil {
-			return err
-		}
+	return walkCopy(c.from, func(path, rel string, info fs.FileInfo) error {
 		h := &tar.Header{
 			Name: strings.TrimPrefix(filepath.Join(c.To, rel), "/"), Mode: int64(info.Mode().Perm()), ModTime: info.ModTime(),
 		}

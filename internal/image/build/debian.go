@@ -56,10 +56,7 @@ func (b *builder) debian(ctx context.Context, repo string, src holdfast.DebianSo
 		return Result{}, err
 	}
 	src.Copy = nil // the key depends on content, not on source paths
-	tag, err := debianKey(src, copies)
-	if err != nil {
-		return Result{}, err
-	}
+	tag := debianKey(src, copies)
 	return b.cached(repo, tag, func(out string) error {
 		if len(copies) > 0 && len(src.Run) == 0 {
 			files := func(w io.Writer) error { return writeCopies(w, copies) }
@@ -71,7 +68,7 @@ func (b *builder) debian(ctx context.Context, repo string, src holdfast.DebianSo
 }
 
 // debianKey returns the tag for src, whose defaults checkDebian must have filled in.
-func debianKey(src holdfast.DebianSource, copies []copied) (string, error) {
+func debianKey(src holdfast.DebianSource, copies []copied) string {
 	return key("debian", src, copies, fixupScript, setupScript)
 }
 
@@ -96,19 +93,7 @@ func (b *builder) onPackages(ctx context.Context, repo string, src holdfast.Debi
 	if err != nil {
 		return fmt.Errorf("read cached image %s: %w", base.Path, err)
 	}
-	file, err := newLayerFile(b.CacheDir)
-	if err != nil {
-		return err
-	}
-	defer file.remove()
-	if err := files(file); err != nil {
-		return err
-	}
-	top, err := file.finish()
-	if err != nil {
-		return err
-	}
-	return writeLayout(out, b.arch(), cfg, append(layers, top)...)
+	return withLayer(b.CacheDir, files, func(top layer) error { return writeLayout(out, b.arch(), cfg, append(layers, top)...) })
 }
 
 // checkDebian checks src and fills in defaults.
@@ -178,32 +163,22 @@ func (d *debianBuild) run(ctx context.Context, out string) error {
 	if err != nil {
 		return err
 	}
-	file, err := newLayerFile(work)
-	if err != nil {
-		return err
+	bootstrap := func(w io.Writer) error {
+		cmd := exec.Command("mmdebstrap", args...)
+		cmd.Stdout = w
+		cmd.Env = append(os.Environ(), "PATH="+systemPath+":"+os.Getenv("PATH"), fmt.Sprintf("SOURCE_DATE_EPOCH=%d", d.epoch), "LC_ALL=C.UTF-8")
+		if output, err := d.builder.run(ctx, cmd); err != nil {
+			return explainDebian(err, output, d.src.Suite)
+		}
+		return nil
 	}
-	defer file.remove()
-	cmd := exec.Command("mmdebstrap", args...)
-	cmd.Stdout = file
-	cmd.Env = append(os.Environ(), "PATH="+systemPath+":"+os.Getenv("PATH"), fmt.Sprintf("SOURCE_DATE_EPOCH=%d", d.epoch), "LC_ALL=C.UTF-8")
-	output, err := d.builder.run(ctx, cmd)
-	if err != nil {
-		return explainDebian(err, output, d.src.Suite)
-	}
-	l, err := file.finish()
-	if err != nil {
-		return err
-	}
-	return writeLayout(out, d.arch(), debianConfig, l)
+	return withLayer(work, bootstrap, func(l layer) error { return writeLayout(out, d.arch(), debianConfig, l) })
 }
 
 // arguments writes the files that mmdebstrap needs into work and returns its arguments.
 func (d *debianBuild) arguments(work string) ([]string, error) {
 	sources := d.host.sources(d.src.Suite)
-	lists, err := key("lists", sources)
-	if err != nil {
-		return nil, err
-	}
+	lists := key("lists", sources)
 	load, save := listsScripts(filepath.Join(filepath.Dir(work), "apt-lists-"+lists))
 	files := map[string]string{
 		"apt.sources": sources, "apt.conf": d.host.aptConf, "load.sh": load, "save.sh": save,

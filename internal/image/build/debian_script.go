@@ -3,6 +3,7 @@ package build
 import (
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 )
@@ -138,7 +139,7 @@ func (d *debianBuild) finishScript() string {
 	}
 	for _, c := range d.copies {
 		to := quote(c.To)
-		fmt.Fprintf(&b, "mkdir -p \"$root\"%s\n", quote(parentDir(c.To)))
+		fmt.Fprintf(&b, "mkdir -p \"$root\"%s\n", quote(path.Dir(path.Clean(c.To))))
 		if c.dir {
 			fmt.Fprintf(&b, "mkdir -p \"$root\"%s\ncp -RL --preserve=mode,timestamps %s/. \"$root\"%s\n", to, quote(c.from), to)
 		} else {
@@ -155,8 +156,3 @@ func (d *debianBuild) finishScript() string {
 
 // quote quotes text as one shell word.
 func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
-
-func parentDir(path string) string {
-	i := strings.LastIndexByte(strings.TrimSuffix(path, "/"), '/')
-	return path[:max(1, i)]
-}

@@ -1,10 +1,8 @@
 package build
 
 import (
-	"archive/tar"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +14,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -145,10 +145,7 @@ func (b *builder) newJob(repo string, src holdfast.BuildSource, dir string) (job
 	if dir, err = filepath.Abs(dir); err != nil {
 		return job{}, err
 	}
-	id, err := key(repo)
-	if err != nil {
-		return job{}, err
-	}
+	id := key(repo)
 	j := job{
 		BuildSource: src, dir: dir, state: filepath.Join(state, "builder"),
 		archive: filepath.Join(dir, "image.tar"), name: "holdfast.local/build/" + id + ":latest",
@@ -172,10 +169,7 @@ func (j *job) findDockerfile() error {
 		j.dockerfile = j.Dockerfile
 		return nil
 	}
-	name := j.Dockerfile
-	if name == "" {
-		name = "Dockerfile"
-	}
+	name := cmp.Or(j.Dockerfile, "Dockerfile")
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(j.Context, name)
 	}
@@ -224,34 +218,16 @@ func (j job) environment() ([]string, error) {
 
 // archiveID returns the image ID in hexadecimal of the only image in a docker archive.
 func archiveID(archive string) (string, error) {
-	f, err := os.Open(archive)
+	images, err := tarball.LoadManifest(func() (io.ReadCloser, error) { return os.Open(archive) })
 	if err != nil {
 		return "", err
 	}
-	defer f.Close()
-	tr := tar.NewReader(f)
-	for {
-		h, err := tr.Next()
-		if err == io.EOF {
-			return "", fmt.Errorf("it has no manifest.json")
-		}
-		if err != nil {
-			return "", err
-		}
-		if h.Name != "manifest.json" {
-			continue
-		}
-		var images []struct{ Config string }
-		if err := json.NewDecoder(tr).Decode(&images); err != nil {
-			return "", err
-		}
-		if len(images) != 1 {
-			return "", fmt.Errorf("it has %d images", len(images))
-		}
-		id := strings.TrimSuffix(path.Base(images[0].Config), ".json")
-		if len(id) != 64 {
-			return "", fmt.Errorf("its config is named %q", images[0].Config)
-		}
-		return id, nil
+	if len(images) != 1 {
+		return "", fmt.Errorf("it has %d images", len(images))
 	}
+	id := strings.TrimSuffix(path.Base(images[0].Config), ".json")
+	if len(id) != 64 {
+		return "", fmt.Errorf("its config is named %q", images[0].Config)
+	}
+	return id, nil
 }

@@ -26,13 +26,7 @@ func buildahSteps(j job) [][]string {
 	}
 	args := append(slices.Clone(global), "build", "--isolation", "chroot", "--format", "docker", "--layers", "--force-rm", "--tag", j.name)
 	args = append(args, fmt.Sprintf("--pull=%t", j.Pull))
-	if j.NoCache {
-		args = append(args, "--no-cache")
-	}
 	args = append(args, dockerArgs(j)...)
-	for _, s := range j.Secrets {
-		args = append(args, "--secret", secretArg(s))
-	}
 	args = append(args, j.Context)
 	push := append(slices.Clone(global), "push", j.name, "docker-archive:"+j.archive+":"+j.name)
 	return append(steps, args, push)
@@ -41,6 +35,9 @@ func buildahSteps(j job) [][]string {
 // dockerArgs are the flags that buildah and docker have in common.
 func dockerArgs(j job) []string {
 	var args []string
+	if j.NoCache {
+		args = append(args, "--no-cache")
+	}
 	if j.dockerfile != "" {
 		args = append(args, "--file", j.dockerfile)
 	}
@@ -68,6 +65,9 @@ func dockerArgs(j job) []string {
 	if j.ShmBytes > 0 {
 		args = append(args, "--shm-size", fmt.Sprint(j.ShmBytes))
 	}
+	for _, s := range j.Secrets {
+		args = append(args, "--secret", secretArg(s))
+	}
 	return args
 }
 
@@ -83,13 +83,7 @@ func dockerSteps(j job) [][]string {
 	if j.Pull {
 		args = append(args, "--pull")
 	}
-	if j.NoCache {
-		args = append(args, "--no-cache")
-	}
 	args = append(args, dockerArgs(j)...)
-	for _, s := range j.Secrets {
-		args = append(args, "--secret", secretArg(s))
-	}
 	return [][]string{
 		append(args, j.Context),
 		{"save", "--output", j.archive, j.name},

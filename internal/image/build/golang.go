@@ -23,7 +23,7 @@ const caFile = "etc/ssl/certs/ca-certificates.crt"
 
 // golang builds a static binary into an image that otherwise contains only CA certificates, time
 // zones and a user.
-func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource) (Result, error) {
+func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource) (res Result, err error) {
 	if _, err := exec.LookPath("go"); err != nil {
 		return Result{}, holdfast.Errorf(holdfast.ErrUnsupported, "images from Go packages need the go command: https://go.dev/dl")
 	}
@@ -39,11 +39,6 @@ func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource
 	if err != nil {
 		return Result{}, err
 	}
-	out, err := newLayerFile(work)
-	if err != nil {
-		return Result{}, err
-	}
-	defer out.remove()
 	cfg := v1.Config{
 		Entrypoint: []string{"/" + filepath.Base(binary)}, User: nonroot, WorkingDir: "/",
 		Env: []string{"PATH=/", "HOME=/tmp"},
@@ -52,18 +47,11 @@ func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource
 	if zones != nil {
 		cfg.Env = append(cfg.Env, "ZONEINFO=/zoneinfo.zip")
 	}
-	if err := writeGoLayer(out, binary, zones); err != nil {
-		return Result{}, err
-	}
-	l, err := out.finish()
-	if err != nil {
-		return Result{}, err
-	}
-	tag, err := key("go", l.diffID, cfg)
-	if err != nil {
-		return Result{}, err
-	}
-	return b.cached(repo, tag, func(path string) error { return writeLayout(path, b.arch(), cfg, l) })
+	err = withLayer(work, func(w io.Writer) error { return writeGoLayer(w, binary, zones) }, func(l layer) error {
+		res, err = b.cached(repo, key("go", l.diffID, cfg), func(path string) error { return writeLayout(path, b.arch(), cfg, l) })
+		return err
+	})
+	return res, err
 }
 
 // compile runs go build and returns the binary, which has the name that Go gives it.

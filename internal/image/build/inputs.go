@@ -76,7 +76,7 @@ func (b *builder) inputs(j job, dockerfile string) (string, error) {
 		}
 		src.Context, src.Dockerfile = "", ""
 	}
-	return key("dockerfile", src, dockerfile, j.bases, hex.EncodeToString(h.Sum(nil)))
+	return key("dockerfile", src, dockerfile, j.bases, hex.EncodeToString(h.Sum(nil))), nil
 }
 
 // hashContext hashes the files of the build context dir that are not ignored.

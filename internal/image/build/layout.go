@@ -17,49 +17,30 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// layerFile compresses a layer into a temporary file while computing its digests.
-type layerFile struct {
-	file   *os.File
-	zstd   *zstd.Encoder
-	diffID hash.Hash
-	digest hash.Hash
-}
-
-func newLayerFile(dir string) (*layerFile, error) {
+// withLayer compresses the tar stream that fill writes into a temporary file in dir, and calls use with the layer.
+func withLayer(dir string, fill func(io.Writer) error, use func(layer) error) error {
 	f, err := os.CreateTemp(dir, "layer-*")
 	if err != nil {
-		return nil, err
+		return err
 	}
-	l := &layerFile{file: f, diffID: sha256.New(), digest: sha256.New()}
-	l.zstd, err = zstd.NewWriter(io.MultiWriter(f, l.digest), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
+	defer os.Remove(f.Name())
+	defer f.Close()
+	diffID, digest := sha256.New(), sha256.New()
+	zw, err := zstd.NewWriter(io.MultiWriter(f, digest), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
 	if err != nil {
-		l.remove()
-		return nil, err
+		return err
 	}
-	return l, nil
-}
-
-// Write takes the uncompressed tar stream.
-func (l *layerFile) Write(p []byte) (int, error) {
-	l.diffID.Write(p)
-	return l.zstd.Write(p)
-}
-
-func (l *layerFile) remove() {
-	l.file.Close()
-	os.Remove(l.file.Name()) //nolint:errcheck // best-effort cleanup
-}
-
-// finish ends the stream and returns the layer, which is valid until remove.
-func (l *layerFile) finish() (layer, error) {
-	if err := l.zstd.Close(); err != nil {
-		return layer{}, err
+	if err := fill(io.MultiWriter(diffID, zw)); err != nil {
+		return err
 	}
-	size, err := l.file.Seek(0, io.SeekCurrent)
+	if err := zw.Close(); err != nil {
+		return err
+	}
+	size, err := f.Seek(0, io.SeekCurrent)
 	if err != nil {
-		return layer{}, err
+		return err
 	}
-	return layer{diffID: sum(l.diffID), digest: sum(l.digest), content: io.NewSectionReader(l.file, 0, size)}, nil
+	return use(layer{diffID: sum(diffID), digest: sum(digest), content: io.NewSectionReader(f, 0, size)})
 }
 
 func sum(h hash.Hash) v1.Hash {

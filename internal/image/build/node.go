@@ -47,10 +47,7 @@ func (b *builder) node(ctx context.Context, repo string, src holdfast.NodeSource
 	if err := checkDebian(&base, host); err != nil {
 		return Result{}, err
 	}
-	packages, err := debianKey(base, nil)
-	if err != nil {
-		return Result{}, err
-	}
+	packages := debianKey(base, nil)
 	work, err := os.MkdirTemp(b.CacheDir, "node-*")
 	if err != nil {
 		return Result{}, err
@@ -61,10 +58,7 @@ func (b *builder) node(ctx context.Context, repo string, src holdfast.NodeSource
 		return Result{}, fmt.Errorf("copy Node.js program %s: %w", src.Dir, err)
 	}
 	trusted := certificates()
-	tag, err := key("node", packages, nodeConfig, program, trusted)
-	if err != nil {
-		return Result{}, err
-	}
+	tag := key("node", packages, nodeConfig, program, trusted)
 	return b.cached(repo, tag, func(out string) error {
 		if err := b.npm(ctx, src.Dir, work); err != nil {
 			return err

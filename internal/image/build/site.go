@@ -20,33 +20,27 @@ import (
 
 // site builds an image from a directory of static files. The tag depends on names and contents, not
 // timestamps, so a fresh checkout gives the same tag.
-func (b *builder) site(repo string, src holdfast.SiteSource) (Result, error) {
+func (b *builder) site(repo string, src holdfast.SiteSource) (res Result, err error) {
 	root, err := os.OpenRoot(src.Dir)
 	if err != nil {
 		return Result{}, holdfast.Errorf(holdfast.ErrInvalid, "open static site directory: %w", err)
 	}
 	defer root.Close()
-	out, err := newLayerFile(b.CacheDir)
-	if err != nil {
-		return Result{}, err
+	var list holdfast.Site
+	pack := func(w io.Writer) (err error) {
+		if list, err = writeSite(w, root); err != nil {
+			return fmt.Errorf("pack static site %s: %w", src.Dir, err)
+		}
+		return nil
 	}
-	defer out.remove()
-	list, err := writeSite(out, root)
-	if err != nil {
-		return Result{}, fmt.Errorf("pack static site %s: %w", src.Dir, err)
-	}
-	l, err := out.finish()
-	if err != nil {
-		return Result{}, err
-	}
-	tag, err := siteKey(list, b.arch())
-	if err != nil {
-		return Result{}, err
-	}
-	return b.cached(repo, tag, func(path string) error { return writeLayout(path, b.arch(), v1.Config{}, l) })
+	err = withLayer(b.CacheDir, pack, func(l layer) error {
+		res, err = b.cached(repo, siteKey(list, b.arch()), func(path string) error { return writeLayout(path, b.arch(), v1.Config{}, l) })
+		return err
+	})
+	return res, err
 }
 
-func siteKey(list holdfast.Site, arch string) (string, error) {
+func siteKey(list holdfast.Site, arch string) string {
 	inputs := []any{"site", arch}
 	for _, f := range list.Files {
 		inputs = append(inputs, f.Path, f.Digest)
