@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -245,8 +244,5 @@ func diff(have, want contents) (del, add []change) {
 }
 
 func compareChange(a, b change) int {
-	if c := strings.Compare(a.set, b.set); c != 0 {
-		return c
-	}
-	return strings.Compare(a.key, b.key)
+	return cmp.Or(cmp.Compare(a.set, b.set), cmp.Compare(a.key, b.key))
 }

@@ -24,21 +24,24 @@ func reg(i int) uint32 {
 // load is one field of a key: it puts its value into register r.
 type load func(r uint32) expr.Any
 
-func saddr(r uint32) expr.Any {
-	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseNetworkHeader, Offset: 12, Len: 4}
+// ipHeader loads size bytes of the IP header.
+func ipHeader(offset, size uint32) load {
+	return func(r uint32) expr.Any {
+		return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size}
+	}
 }
 
-func daddr(r uint32) expr.Any {
-	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}
+// transportField loads two bytes of the transport header.
+func transportField(offset uint32) load {
+	return func(r uint32) expr.Any {
+		return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2}
+	}
 }
 
-func sport(r uint32) expr.Any {
-	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 2}
-}
-
-func dport(r uint32) expr.Any {
-	return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
-}
+var (
+	saddr, daddr = ipHeader(12, 4), ipHeader(16, 4)
+	sport, dport = transportField(0), transportField(2)
+)
 
 func l4proto(r uint32) expr.Any { return &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: r} }
 
@@ -125,13 +128,8 @@ func isPort(port uint16) []expr.Any { return eq(dport, binaryutil.BigEndian.PutU
 // isPortUnreachable matches an ICMP port unreachable message about a UDP packet to port. The UDP
 // header follows the ICMP header and the original IP header.
 func isPortUnreachable(port uint16) []expr.Any {
-	at := func(offset uint32) load {
-		return func(r uint32) expr.Any {
-			return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2}
-		}
-	}
 	typeAndCode, portIn := []byte{3, 3}, binaryutil.BigEndian.PutUint16(port)
-	return slices.Concat(isProto(unix.IPPROTO_ICMP), eq(at(0), typeAndCode), eq(at(8+20+2), portIn))
+	return slices.Concat(isProto(unix.IPPROTO_ICMP), eq(transportField(0), typeAndCode), eq(transportField(8+20+2), portIn))
 }
 
 // ctHas matches when conntrack field k has any of bits set.
@@ -176,13 +174,6 @@ func isForClient() []expr.Any {
 		&expr.Bitwise{SourceRegister: firstReg, DestRegister: firstReg, Len: 4, Mask: []byte{0, 0xff, 0xff, 0xff}, Xor: make([]byte, 4)},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: firstReg, Data: make([]byte, 4)},
 	)
-}
-
-// ipHeader loads size bytes of the IP header.
-func ipHeader(offset, size uint32) load {
-	return func(r uint32) expr.Any {
-		return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size}
-	}
 }
 
 // clientOption loads the client's address from the IP option in which another node's gateway passes it. See epoll.Origin.

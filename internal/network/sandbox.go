@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -108,10 +109,8 @@ func (n *Network) awaitCarrier(ctx context.Context, s *sandbox) error {
 		if link.Attrs().OperState == netlink.OperUp {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(200 * time.Microsecond):
+		if err := pause.For(ctx, 200*time.Microsecond); err != nil {
+			return err
 		}
 	}
 }

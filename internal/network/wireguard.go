@@ -19,6 +19,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -151,10 +152,8 @@ func (n *Network) awaitTunnel(ctx context.Context) (netlink.Link, error) {
 				return link, nil
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return nil, errors.Join(context.Cause(ctx), err)
-		case <-time.After(5 * time.Millisecond):
+		if ended := pause.For(ctx, 5*time.Millisecond); ended != nil {
+			return nil, errors.Join(ended, err)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"maps"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -30,9 +31,7 @@ func Zone(t Table) dns.Zone {
 		}
 	}
 	b.zone.Hosts = map[string]netip.Addr{"host.docker.internal": Gateway}
-	for name, addr := range t.Hosts {
-		b.zone.Hosts[name] = addr
-	}
+	maps.Copy(b.zone.Hosts, t.Hosts)
 	for _, n := range t.Networks {
 		b.zone.Networks = append(b.zone.Networks, dns.Network{Name: n.Name, Subnet: n.Subnet, Internal: n.Internal})
 	}
