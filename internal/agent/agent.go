@@ -312,12 +312,10 @@ func (a *Agent) launch(ctx context.Context, t *task, life func(context.Context))
 	}
 	a.tasks[t.replica.ID] = t
 	a.mu.Unlock()
-	a.work.Add(1)
-	go func() {
-		defer a.work.Done()
+	a.work.Go(func() {
 		defer close(t.done)
 		life(ctx)
-	}()
+	})
 }
 
 // register routes a container's exit to t until forget is called.

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -116,17 +117,11 @@ func (t *task) hookName() string {
 }
 
 func hookSpec(spec holdfast.Spec, hook holdfast.Hook) holdfast.Spec {
-	if hook.Image != "" {
-		spec.Image = hook.Image
-	}
+	spec.Image = cmp.Or(hook.Image, spec.Image)
 	spec.Process.Entrypoint, spec.Process.Command = []string{}, hook.Command
 	spec.Process.Env = container.MergeEnv(spec.Process.Env, hook.Env)
-	if hook.User != "" {
-		spec.Process.User = hook.User
-	}
-	if hook.WorkingDir != "" {
-		spec.Process.WorkingDir = hook.WorkingDir
-	}
+	spec.Process.User = cmp.Or(hook.User, spec.Process.User)
+	spec.Process.WorkingDir = cmp.Or(hook.WorkingDir, spec.Process.WorkingDir)
 	spec.Security.Privileged = spec.Security.Privileged || hook.Privileged
 	spec.Hooks, spec.Database = holdfast.Hooks{}, nil
 	spec.Process.Stdin, spec.Process.TTY = false, false

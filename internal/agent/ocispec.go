@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -41,12 +42,7 @@ func setProcess(oci *specs.Spec, spec *holdfast.Spec, image v1.Config, hostname 
 		return holdfast.Errorf(holdfast.ErrInvalid, "service %s: neither the image nor the service names a command; set command", spec.Name)
 	}
 	p.Terminal = spec.Process.TTY
-	if image.WorkingDir != "" {
-		p.Cwd = image.WorkingDir
-	}
-	if spec.Process.WorkingDir != "" {
-		p.Cwd = spec.Process.WorkingDir
-	}
+	p.Cwd = cmp.Or(spec.Process.WorkingDir, image.WorkingDir, p.Cwd)
 	p.Env = container.MergeEnv(p.Env, image.Env, []string{"HOSTNAME=" + hostname}, spec.Process.Env)
 	if p.Terminal {
 		p.Env = container.MergeEnv([]string{"TERM=xterm"}, p.Env)

@@ -137,12 +137,7 @@ func (t *task) prepareVolumes(ctx context.Context) error {
 }
 
 func (t *task) mountsAt(target string) bool {
-	for _, m := range t.oci.Mounts {
-		if filepath.Clean(m.Destination) == filepath.Clean(target) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.oci.Mounts, func(m specs.Mount) bool { return filepath.Clean(m.Destination) == filepath.Clean(target) })
 }
 
 func (t *task) mount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
@@ -170,11 +165,7 @@ func tmpfsMount(m holdfast.Mount) specs.Mount {
 	if m.SizeBytes > 0 {
 		options = append(options, fmt.Sprintf("size=%d", m.SizeBytes))
 	}
-	mode := m.FileMode
-	if mode == 0 {
-		mode = 0o1777
-	}
-	options = append(options, fmt.Sprintf("mode=%o", mode))
+	options = append(options, fmt.Sprintf("mode=%o", cmp.Or(m.FileMode, 0o1777)))
 	if m.ReadOnly {
 		options = append(options, "ro")
 	}
@@ -281,11 +272,7 @@ func (t *task) bind(source string, m holdfast.Mount) specs.Mount {
 	case m.ReadOnly:
 		options = append(options, "rro") // includes submounts
 	}
-	propagation := m.Propagation
-	if propagation == "" {
-		propagation = "rprivate"
-	}
-	options = append(options, propagation)
+	options = append(options, cmp.Or(m.Propagation, "rprivate"))
 	if m.Type != "bind" || !m.ReadOnly { // read-only binds are mapped on a best-effort basis; see unmapped
 		options = append(options, "idmap")
 	}
@@ -414,32 +401,20 @@ func (t *task) connectNetwork(ctx context.Context) error {
 	return err
 }
 
+// endpoint lists the replica's addresses. The first is the source of egress traffic, so internal networks go last.
 func (t *task) endpoint() network.Endpoint {
-	e := network.Endpoint{Sandbox: t.sandbox.ID, NetNS: t.sandbox.NetNS, Replica: t.replica.ID}
+	var open, internal []network.Attachment
 	for _, a := range byPriority(t.spec.Networks) {
-		addr := t.replica.Addresses[a.Network]
-		if !addr.IsValid() {
-			continue
-		}
 		n := t.app.Networks[a.Network]
-		e.Attachments = append(e.Attachments, network.Attachment{Network: n.Name, Subnet: n.Subnet, Addr: addr})
+		switch at := (network.Attachment{Network: n.Name, Subnet: n.Subnet, Addr: t.replica.Addresses[a.Network]}); {
+		case !at.Addr.IsValid():
+		case n.Internal:
+			internal = append(internal, at)
+		default:
+			open = append(open, at)
+		}
 	}
-	// The first attachment is the source of egress traffic, so internal networks go last.
-	internal := func(x network.Attachment) bool {
-		return slices.ContainsFunc(t.spec.Networks, func(a holdfast.Attachment) bool {
-			n := t.app.Networks[a.Network]
-			return n.Name == x.Network && n.Internal
-		})
-	}
-	slices.SortStableFunc(e.Attachments, func(x, y network.Attachment) int { return boolRank(internal(x)) - boolRank(internal(y)) })
-	return e
-}
-
-func boolRank(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
+	return network.Endpoint{Sandbox: t.sandbox.ID, NetNS: t.sandbox.NetNS, Replica: t.replica.ID, Attachments: append(open, internal...)}
 }
 
 // containerSpec returns the spec for the runtime. The OCI config is not copied.

@@ -78,12 +78,7 @@ func commitGap(replicas int) time.Duration {
 
 func (r *reporter) retryLater(ctx context.Context) {
 	r.backoff = min(max(2*r.backoff, 50*time.Millisecond), 2*time.Second)
-	timer := time.NewTimer(r.backoff)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	}
+	pause.For(ctx, r.backoff) //nolint:errcheck // the loop asks ctx
 	r.signal()
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -182,11 +183,7 @@ func (t *task) stopSignal() syscall.Signal {
 	if t.spec.Database != nil { // the manager stops the server
 		return syscall.SIGTERM
 	}
-	name := t.spec.Process.StopSignal
-	if name == "" {
-		name = t.config.StopSignal
-	}
-	return signalNamed(name, syscall.SIGTERM)
+	return signalNamed(cmp.Or(t.spec.Process.StopSignal, t.config.StopSignal), syscall.SIGTERM)
 }
 
 // ended reports a container that exited on its own.
