@@ -2,6 +2,8 @@
 
 // Package children reaps the orphans that a subreaper process inherits (PR_SET_CHILD_SUBREAPER in
 // prctl(2)). It leaves alone the children that other code in the process waits for.
+//
+// May import only package holdfast, sys/pidfd and libraries.
 package children
 
 import (
@@ -59,7 +61,8 @@ func (s *Set) Remove(pid int) {
 	delete(s.pids, pid)
 }
 
-func (s *Set) has(pid int) bool {
+// Has reports whether other code waits for the child pid.
+func (s *Set) Has(pid int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.pids[pid]
@@ -93,7 +96,7 @@ func (s *Set) reapZombies() {
 	defer s.forks.Unlock()
 	for {
 		pid := firstZombie()
-		if pid == 0 || s.has(pid) { // later zombies become visible once its owner reaps it
+		if pid == 0 || s.Has(pid) { // later zombies become visible once its owner reaps it
 			return
 		}
 		var status unix.WaitStatus

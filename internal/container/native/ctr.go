@@ -192,11 +192,10 @@ func (c *ctr) detach() {
 
 // await waits for the container to exit and cleans up after it.
 func (r *Runtime) await(c *ctr) {
-	code, err := c.exitCode()
+	code, err := r.cfg.Children.Wait(c.proc, c.state.PID, c.record.StartTime)
 	if err != nil { // the runtime is closing; the next one will see the exit
 		return
 	}
-	r.cfg.Children.Remove(c.state.PID)
 	if err := c.cgroup.KillAll(); err != nil {
 		r.cfg.Log.Warn("kill the container's remaining processes", "container", c.id, "err", err)
 	}
@@ -232,13 +231,4 @@ func (r *Runtime) release(c *ctr) {
 	r.dropImage(c.image)
 	r.removeLayer(c)
 	r.removeAll(r.pipeDir(c.state.Sandbox.ID))
-}
-
-// exitCode waits for the main process to exit. An error means that the runtime is closing.
-func (c *ctr) exitCode() (code int, err error) {
-	err = c.proc.Until(func(fd int) (done bool) {
-		code, done = pidfd.Exit(fd, c.state.PID, c.record.StartTime)
-		return done
-	})
-	return code, err
 }

@@ -7,16 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"sync"
-	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 	"github.com/holdfast/holdfast/internal/container/passwd"
 	"github.com/holdfast/holdfast/internal/container/stdio"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -67,12 +67,12 @@ func (r *Runtime) exec(c *ctr, spec container.ExecSpec) (container.Exec, error) 
 }
 
 // addExec tracks p, so that Close kills it.
-func (r *Runtime) addExec(p *process) {
+func (r *Runtime) addExec(p *children.Process) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.execs[p] = true
 	r.background.Go(func() {
-		p.await()
+		_, _ = p.Wait() // its client gets the result
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		delete(r.execs, p)
@@ -156,7 +156,7 @@ func execTerminal(spec container.ExecSpec, root rooted, u passwd.User) (ours, th
 }
 
 // inject starts the process that l describes in the container's cgroup and namespaces.
-func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
+func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*children.Process, error) {
 	helper, err := r.zygote.spawn(0, "")
 	if err != nil {
 		return nil, err
@@ -192,7 +192,14 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 		child.reap()
 		return nil, err
 	}
-	return &process{child: child, done: make(chan struct{})}, nil
+	proc, err := pidfd.Of(child.pidfd)
+	child.pidfd = -1
+	child.close()
+	if err != nil {
+		r.cfg.Children.Remove(child.pid) // the orphan reaper collects it
+		return nil, errors.Join(err, proc.Signal(unix.SIGKILL), proc.Close())
+	}
+	return r.cfg.Children.Follow(proc, child.pid, 0), nil
 }
 
 // namespacesOf returns the setns(2) flags for the namespaces that the sandbox does not share with
@@ -206,52 +213,4 @@ func namespacesOf(s container.Sandbox) int {
 		flags |= unix.CLONE_NEWUSER
 	}
 	return flags
-}
-
-// process is a process started by Exec.
-type process struct {
-	child *child
-	done  chan struct{}
-	code  int
-
-	mu sync.Mutex // child is valid while mu is held and done is open
-}
-
-func (p *process) await() {
-	_ = waitForExit(p.child.pidfd) // afterwards wait does not block
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.code = p.child.wait()
-	close(p.done)
-}
-
-// Signal implements stdio.Control.
-func (p *process) Signal(sig syscall.Signal) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	select {
-	case <-p.done:
-		return holdfast.Errorf(holdfast.ErrNotFound, "the process has exited")
-	default:
-	}
-	if err := unix.PidfdSendSignal(p.child.pidfd, sig, nil, 0); err != nil && err != unix.ESRCH {
-		return fmt.Errorf("signal process: %w", err)
-	}
-	return nil
-}
-
-// Wait implements stdio.Control.
-func (p *process) Wait() (int, error) {
-	<-p.done
-	return p.code, nil
-}
-
-// CloseStdin implements stdio.Control. It does nothing, because the holder of the pipe closes it.
-func (p *process) CloseStdin() error { return nil }
-
-// Close implements stdio.Control. It kills the process.
-func (p *process) Close() error {
-	_ = p.Signal(unix.SIGKILL) // it may have exited
-	<-p.done
-	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/kernel"
 	"github.com/holdfast/holdfast/internal/container/watch"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -43,7 +44,7 @@ type Runtime struct {
 	boxes      map[string]*box
 	containers map[string]*ctr
 	claimed    map[string]bool // IDs of containers that are starting
-	execs      map[*process]bool
+	execs      map[*children.Process]bool
 	hub        watch.Hub
 }
 
@@ -73,7 +74,7 @@ func New(cfg Config) (*Runtime, error) {
 	}
 	r := &Runtime{
 		cfg: cfg, ids: newIDRanges(cfg.IDBase, cfg.IDSize, cfg.IDRanges),
-		boxes: map[string]*box{}, containers: map[string]*ctr{}, claimed: map[string]bool{}, execs: map[*process]bool{},
+		boxes: map[string]*box{}, containers: map[string]*ctr{}, claimed: map[string]bool{}, execs: map[*children.Process]bool{},
 		images: images{dir: filepath.Join(cfg.RunDir, imagesDir), byID: map[imageID]*imageMount{}},
 	}
 	if err := r.open(); err != nil {
@@ -255,10 +256,7 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 	if err != nil {
 		return err
 	}
-	if err := c.proc.Signal(sig); err != nil {
-		if errors.Is(err, os.ErrProcessDone) || errors.Is(err, os.ErrClosed) {
-			return holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited", id)
-		}
+	if err := children.Signal(c.proc, sig); err != nil {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
 	return nil

@@ -39,13 +39,6 @@ func attach(fd, target int) error {
 	return unix.MoveMount(fd, "", target, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 }
 
-// waitForExit waits until the process has exited, without reaping it.
-func waitForExit(pidfd int) error {
-	fds := []unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}
-	_, err := ignoreEINTR(func() (int, error) { return unix.Poll(fds, -1) })
-	return err
-}
-
 // writeFile writes to a file of a kernel file system in one call.
 func writeFile(path, data string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)

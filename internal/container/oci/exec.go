@@ -5,14 +5,11 @@ package oci
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
-	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -40,10 +37,10 @@ func (r *Runtime) Exec(ctx context.Context, id string, spec container.ExecSpec) 
 	if err != nil {
 		return nil, fmt.Errorf("exec in container %s: %w", id, err)
 	}
-	return stdio.NewExec(p.files, p), nil
+	return p, nil
 }
 
-func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*process, error) {
+func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (container.Exec, error) {
 	if len(spec.Args) == 0 && b.Spec.Hold {
 		spec.Args = b.Spec.OCI.Process.Args
 	}
@@ -71,34 +68,26 @@ func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*p
 }
 
 // spawn starts the process that process.json in dir describes.
-func (r *Runtime) spawn(ctx context.Context, b *box, spec container.ExecSpec, dir string) (*process, error) {
+func (r *Runtime) spawn(ctx context.Context, b *box, spec container.ExecSpec, dir string) (container.Exec, error) {
 	r.execs.RLock()
 	defer r.execs.RUnlock()
 	defer r.cfg.Children.BeginFork()()
-	p, pidFile := &process{}, filepath.Join(dir, "pid")
-	err := r.callExec(ctx, b, p, spec, "exec", "--detach", "--process", filepath.Join(dir, "process.json"), "--pid-file", pidFile)
-	if err == nil {
-		err = p.open(pidFile)
-	}
+	pidFile := filepath.Join(dir, "pid")
+	files, err := r.callExec(ctx, b, spec, "exec", "--detach", "--process", filepath.Join(dir, "process.json"), "--pid-file", pidFile)
 	if err != nil {
-		p.files.Close()
+		files.Close()
 		return nil, err
 	}
-	r.mu.Lock()
-	r.known[p.pid] = true
-	r.mu.Unlock()
-	r.cfg.Children.Add(p.pid)
-	p.reaped = func() {
-		r.cfg.Children.Remove(p.pid)
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		delete(r.known, p.pid)
+	proc, pid, startTime, err := openPIDFile(pidFile)
+	if err != nil {
+		files.Close()
+		return nil, err
 	}
-	return p, nil
+	return stdio.NewExec(files, r.cfg.Children.Follow(proc, pid, startTime)), nil
 }
 
 // reapStrays reaps zombie children that belong to a container and have no waiter. The caller holds
-// execs, so no process is between its start and its entry in known.
+// execs, so no process is between its start and its entry in Children.
 func (r *Runtime) reapStrays() {
 	lists, err := filepath.Glob("/proc/self/task/*/children")
 	if err != nil {
@@ -122,16 +111,16 @@ func (r *Runtime) reapStrays() {
 	}
 }
 
-// awaited reports whether pid is a container's main process or was returned by Exec.
+// awaited reports whether a runtime waits for pid, or may be about to.
 func (r *Runtime) awaited(pid int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, b := range r.boxes {
-		if b.starting || b.Status.PID == pid {
+		if b.starting {
 			return true
 		}
 	}
-	return r.known[pid]
+	return r.cfg.Children.Has(pid)
 }
 
 // inOtherPIDNS reports whether the process has an ID in a namespace below ours.
@@ -195,72 +184,19 @@ func ownCapabilities() []string {
 	return all
 }
 
-// callExec runs the exec command with pipes or a terminal, and sets p.files.
-func (r *Runtime) callExec(ctx context.Context, b *box, p *process, spec container.ExecSpec, command ...string) (err error) {
+// callExec runs the exec command with pipes or a terminal. The caller closes ours, even after an error.
+func (r *Runtime) callExec(ctx context.Context, b *box, spec container.ExecSpec, command ...string) (ours stdio.Files, err error) {
 	if spec.TTY {
-		p.files.Terminal, err = r.callWithTerminal(ctx, append(command, "--tty"), b.Status.ID)
+		ours.Terminal, err = r.callWithTerminal(ctx, append(command, "--tty"), b.Status.ID)
 		if err != nil || spec.Rows == 0 {
-			return err
+			return ours, err
 		}
-		return stdio.NewExec(p.files, p).Resize(spec.Rows, spec.Cols)
+		return ours, stdio.NewExec(ours, nil).Resize(spec.Rows, spec.Cols)
 	}
 	ours, theirs, err := stdio.Pipes()
 	defer theirs.Close()
-	if p.files = ours; err != nil {
-		return fmt.Errorf("create pipe: %w", err)
-	}
-	return r.call(ctx, theirs, append(command, b.Status.ID)...)
-}
-
-// process is an exec'd process: a stdio.Control.
-type process struct {
-	pid       int
-	startTime uint64
-	pidfd     *pidfd.Process
-	files     stdio.Files
-	reaped    func() // forgets the process
-
-	once sync.Once
-	code int
-	err  error
-}
-
-func (p *process) open(pidFile string) error {
-	pid, stat, err := readPIDFile(pidFile)
 	if err != nil {
-		return err
+		return ours, fmt.Errorf("create pipe: %w", err)
 	}
-	p.pid, p.startTime = pid, stat.StartTime
-	if p.pidfd, err = openPID(pid, stat.StartTime); err != nil {
-		return err
-	}
-	if p.pidfd == nil {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "process %d is gone", pid)
-	}
-	return nil
-}
-
-func (p *process) Signal(sig syscall.Signal) error { return sendSignal(p.pidfd, sig) }
-
-func (p *process) Wait() (int, error) {
-	p.once.Do(func() {
-		p.code, p.err = waitPID(p.pidfd, p.pid, p.startTime)
-		p.reaped()
-		if p.err != nil {
-			p.err = fmt.Errorf("wait for process %d: %w", p.pid, p.err)
-		}
-	})
-	return p.code, p.err
-}
-
-// CloseStdin does nothing, because the caller holds the pipe's only write end.
-func (p *process) CloseStdin() error { return nil }
-
-// Close kills the process if it still runs, and reaps it.
-func (p *process) Close() error {
-	err := ignore(sendSignal(p.pidfd, syscall.SIGKILL), holdfast.ErrNotFound)
-	if err == nil {
-		_, err = p.Wait()
-	}
-	return errors.Join(err, p.pidfd.Close())
+	return ours, r.call(ctx, theirs, append(command, b.Status.ID)...)
 }

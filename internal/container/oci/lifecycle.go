@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/cgroups"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/stdio"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 	"github.com/holdfast/holdfast/pkg/holdfast"
@@ -21,8 +22,7 @@ import (
 func (r *Runtime) follow(b *box) {
 	code := pidfd.UnknownExit
 	if b.pidfd != nil {
-		c, err := waitPID(b.pidfd, b.Status.PID, b.StartTime)
-		r.cfg.Children.Remove(b.Status.PID)
+		c, err := r.cfg.Children.Wait(b.pidfd, b.Status.PID, b.StartTime)
 		if err != nil {
 			return // the runtime is closing; the next one will see the exit
 		}
@@ -53,7 +53,7 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 	if b.pidfd == nil {
 		return holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited", id)
 	}
-	if err := sendSignal(b.pidfd, sig); err != nil {
+	if err := children.Signal(b.pidfd, sig); err != nil {
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}
 	return nil

@@ -105,7 +105,6 @@ type Runtime struct {
 
 	mu     sync.Mutex
 	boxes  map[string]*box
-	known  map[int]bool // Exec processes that have not been reaped
 	closed bool
 	hub    watch.Hub
 	execs  sync.RWMutex   // read-locked while an Exec process is starting
@@ -135,7 +134,7 @@ func New(cfg Config) (*Runtime, error) {
 	if err := children.Adopt(); err != nil {
 		return nil, err
 	}
-	r := &Runtime{cfg: cfg, boxes: map[string]*box{}, known: map[int]bool{}, hideCgroup2: filepath.Base(cfg.Program) == "crun" && hybrid()}
+	r := &Runtime{cfg: cfg, boxes: map[string]*box{}, hideCgroup2: filepath.Base(cfg.Program) == "crun" && hybrid()}
 	for _, dir := range []string{cfg.Dir, r.path("net"), r.path("box"), r.path("run")} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("create state directory: %w", err)

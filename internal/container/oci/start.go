@@ -46,8 +46,7 @@ func (r *Runtime) reapFailed(b *box) error {
 	if err := b.cgroup.KillAll(); err != nil {
 		return err
 	}
-	_, err := waitPID(b.pidfd, b.createdPID, 0)
-	r.cfg.Children.Remove(b.createdPID)
+	_, err := r.cfg.Children.Wait(b.pidfd, b.createdPID, 0)
 	return err
 }
 
@@ -127,16 +126,12 @@ func (r *Runtime) make(ctx context.Context, b *box) (pid int, startTime uint64, 
 	if err := r.create(ctx, b); err != nil {
 		return 0, 0, err
 	}
-	pid, stat, err := readPIDFile(b.path(r, "pid"))
-	if err != nil {
-		return 0, 0, err
-	}
-	if b.pidfd, err = openPID(pid, stat.StartTime); err != nil {
+	if b.pidfd, pid, startTime, err = openPIDFile(b.path(r, "pid")); err != nil {
 		return 0, 0, err
 	}
 	b.createdPID = pid
 	r.cfg.Children.Add(pid)
-	return pid, stat.StartTime, nil
+	return pid, startTime, nil
 }
 
 // create runs the OCI runtime's create command. The container's process then waits for start.
@@ -164,20 +159,24 @@ func (r *Runtime) create(ctx context.Context, b *box) error {
 	return r.call(ctx, theirs, append(args, b.Status.ID)...)
 }
 
-func readPIDFile(file string) (int, pidfd.Stat, error) {
+// openPIDFile opens the process whose ID the OCI runtime wrote to file.
+func openPIDFile(file string) (_ *pidfd.Process, pid int, startTime uint64, _ error) {
 	text, err := os.ReadFile(file)
-	if err != nil {
-		return 0, pidfd.Stat{}, fmt.Errorf("read process id: %w", err)
+	if err == nil {
+		pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
 	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil {
-		return 0, pidfd.Stat{}, fmt.Errorf("read process id: %w", err)
+		return nil, 0, 0, fmt.Errorf("read process id: %w", err)
 	}
 	stat, err := pidfd.ReadStat(pid)
 	if err != nil {
-		return 0, pidfd.Stat{}, fmt.Errorf("inspect process %d: %w", pid, err)
+		return nil, 0, 0, fmt.Errorf("inspect process %d: %w", pid, err)
 	}
-	return pid, stat, nil
+	proc, err := openPID(pid, stat.StartTime)
+	if proc == nil && err == nil {
+		err = holdfast.Errorf(holdfast.ErrUnavailable, "process %d is gone", pid)
+	}
+	return proc, pid, stat.StartTime, err
 }
 
 // discard removes all resources of a container or sandbox except its log.
@@ -209,4 +208,21 @@ func (r *Runtime) discard(ctx context.Context, b *box) error {
 		return fmt.Errorf("remove state of %s: %w", id, err)
 	}
 	return nil
+}
+
+// openPID opens the process pid if it started at startTime; 0 matches any time. It returns nil if
+// that process is gone.
+func openPID(pid int, startTime uint64) (*pidfd.Process, error) {
+	p, err := pidfd.Open(pid)
+	if errors.Is(err, os.ErrProcessDone) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if s, err := pidfd.ReadStat(pid); err != nil || startTime != 0 && s.StartTime != startTime {
+		p.Close()
+		return nil, nil
+	}
+	return p, nil
 }
