@@ -12,6 +12,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/cgroups"
@@ -24,7 +25,8 @@ import (
 
 // Group is a container's cgroup across all hierarchies.
 type Group struct {
-	manager cgroups.Manager
+	manager  cgroups.Manager
+	freezing sync.Mutex // the manager keeps the requested state in a field
 }
 
 // Root is where the hierarchies are mounted.
@@ -83,12 +85,12 @@ func (c *Group) KillAll() error {
 			return nil
 		}
 		if len(pids) > 1 {
-			_ = c.manager.Freeze(cgroups.Frozen) // best effort; the loop is bounded
+			_ = c.Freeze(cgroups.Frozen) // best effort; the loop is bounded
 		}
 		for _, pid := range pids {
 			_ = unix.Kill(pid, unix.SIGKILL)
 		}
-		if err := c.manager.Freeze(cgroups.Thawed); err != nil && !errors.Is(err, unix.ENOENT) {
+		if err := c.Freeze(cgroups.Thawed); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("thaw killed processes: %w", err)
 		}
 	}
@@ -101,6 +103,8 @@ func (c *Group) Remove() error { return c.manager.Destroy() }
 
 // Freeze freezes or thaws all processes.
 func (c *Group) Freeze(state cgroups.FreezerState) error {
+	c.freezing.Lock()
+	defer c.freezing.Unlock()
 	if err := c.manager.Freeze(state); err != nil {
 		return fmt.Errorf("freeze to state %s: %w", state, err)
 	}
