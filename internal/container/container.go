@@ -3,6 +3,7 @@
 // container/supervisor has that process's client and server, container/oci drives runc or crun,
 // container/vm runs containers in virtual machines, and container/fake is for tests.
 // container/containertest is the contract suite that all of them pass.
+// The native and OCI runtimes share container/{cgroup,children,kernel,passwd,stdio}.
 //
 // May import only package holdfast and libraries.
 package container
