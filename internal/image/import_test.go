@@ -149,9 +149,17 @@ func TestImportKinds(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			s := openStore(t, t.TempDir(), Options{})
-			img, err := s.Import(t.Context(), bytes.NewReader(test.data), test.ref, nil)
+			var done string
+			img, err := s.Import(t.Context(), bytes.NewReader(test.data), test.ref, func(p Progress) {
+				if p.Step == Done {
+					done = p.Text
+				}
+			})
 			if err != nil {
 				t.Fatal(err)
+			}
+			if done != test.want {
+				t.Errorf("%q was reported as done", done)
 			}
 			if img.Ref != test.want || readFile(t, img, "hello") != "hi" {
 				t.Errorf("image is %+v", img)

@@ -47,6 +47,7 @@ func (s *Store) importLayout(ctx context.Context, a *archive, ref Ref, report *r
 		if err != nil {
 			return Image{}, err
 		}
+		report.report(Progress{Step: Done, Text: img.Ref})
 		if first.Ref == "" {
 			first = img
 		}
