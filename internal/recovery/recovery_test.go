@@ -315,6 +315,28 @@ func TestScheduleKeepsTheNewestAndSurvivesFailures(t *testing.T) {
 	})
 }
 
+// A backup that a wrong clock dated in the future neither delays new backups nor takes their place among the kept ones.
+func TestScheduleIgnoresBackupsFromTheFuture(t *testing.T) {
+	dir := t.TempDir()
+	destination, err := objstore.Open(dir, objstore.Options{})
+	check(t, errors.Join(err, os.Mkdir(filepath.Join(dir, "p"), 0o700)))
+	future := []string{"20300101T000000Z.age", "20300101T010000Z.age"}
+	for _, name := range future {
+		check(t, os.WriteFile(filepath.Join(dir, "p", name), nil, 0o600))
+	}
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Minute)
+		defer cancel()
+		s := Schedule{Store: destination, Folder: "p", Every: time.Hour, Keep: 2}
+		s.Run(ctx, func(context.Context, io.Writer) error { return nil }, func(_ time.Time, err error) { check(t, err) })
+	})
+	names, err := fs.Glob(os.DirFS(filepath.Join(dir, "p")), "*")
+	check(t, err)
+	if want := append([]string{"20000101T010000Z.age", "20000101T020000Z.age"}, future...); !slices.Equal(names, want) {
+		t.Errorf("files %v, want %v", names, want)
+	}
+}
+
 func TestOutlineHasOwnReplicas(t *testing.T) {
 	dir := t.TempDir()
 	check(t, saveOutline(dir, store.NewSnapshot(1, append(fourNodes(),
