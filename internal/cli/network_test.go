@@ -42,3 +42,10 @@ func TestNetworks(t *testing.T) {
 		t.Errorf("remove it again: %d %s", got.code, got.errout)
 	}
 }
+
+func TestNetworkCreatePrintsJSON(t *testing.T) {
+	var network struct{ Name, Subnet string }
+	if newRig(t).okJSON(&network, "network", "create", "proxy"); network.Name != "proxy" || network.Subnet == "" {
+		t.Errorf("create printed %+v", network)
+	}
+}

@@ -65,13 +65,29 @@ func createCommand(cli *command.CLI) *cobra.Command {
 			if _, err := cli.API().Deploy(cmd.Context(), d, false); err != nil {
 				return err
 			}
-			cli.Printf("%s\n", n.Name)
-			return nil
+			return printCreated(cmd.Context(), cli, n.Name)
 		},
 	}
 	cmd.Flags().BoolVar(&n.Internal, "internal", false, "block traffic out of the cluster")
 	cmd.Flags().StringVar(&subnet, "subnet", "", "subnet, such as 10.5.0.0/24 (default: a free one)")
 	return cmd
+}
+
+// printCreated prints the name of a new network. With --json it prints its row of `network ls`, which has the subnet.
+func printCreated(ctx context.Context, cli *command.CLI, name string) error {
+	if !cli.JSON {
+		cli.Printf("%s\n", name)
+		return nil
+	}
+	all, err := listNetworks(ctx, cli)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(all, func(n networkInfo) bool { return n.Name == name })
+	if i < 0 {
+		return holdfast.Errorf(holdfast.ErrNotFound, "network %s was removed after it was created", name)
+	}
+	return cli.PrintJSON(all[i])
 }
 
 func listCommand(cli *command.CLI) *cobra.Command {

@@ -22,20 +22,18 @@ func drainCommand(cli *command.CLI) *cobra.Command {
 			if in, err := cli.API().Ingress(cmd.Context()); err == nil && in.WithdrawalTime() > 0 {
 				cli.Note("turning new clients away for %v before the drain starts", in.WithdrawalTime())
 			}
-			var nodes []api.NodeView
-			for _, name := range names { // first, so that no volume moves to one of them
-				n, err := cli.API().ChangeNode(cmd.Context(), name, "drain")
-				if err != nil {
-					return err
-				}
-				nodes = append(nodes, n)
-				cli.Printf("%s: %s, %s\n", n.Name, nodeState(n), nodeRole(n, ""))
+			nodes, err := changeNodes(cmd.Context(), cli, names, "drain") // all first, so that no volume moves to one of them
+			if err != nil {
+				return err
 			}
 			var errs []error
-			for _, n := range nodes {
-				errs = append(errs, vacate(cmd.Context(), cli, n, keep, detach))
+			for i := range nodes {
+				errs = append(errs, vacate(cmd.Context(), cli, &nodes[i], keep, detach))
 			}
-			return errors.Join(errs...)
+			if err := errors.Join(errs...); err != nil || !cli.JSON {
+				return err
+			}
+			return cli.PrintJSON(nodes)
 		},
 	}
 	cmd.Flags().BoolVar(&keep, "keep-volumes", false, "leave local volumes and their replicas on the node; replicated volumes still switch over")
@@ -43,24 +41,24 @@ func drainCommand(cli *command.CLI) *cobra.Command {
 	return cmd
 }
 
-// vacate moves the volumes off a drained node unless keep is set, and says which replicas stay.
-func vacate(ctx context.Context, cli *command.CLI, n api.NodeView, keep, detach bool) error {
+// vacate moves the volumes off a drained node unless keep is set, and updates n. Without --json, it says which replicas stay.
+func vacate(ctx context.Context, cli *command.CLI, n *api.NodeView, keep, detach bool) error {
 	if !keep && !n.Status.Dead() {
 		changes, err := cli.API().MoveVolumesOff(ctx, n.ID)
 		if err != nil {
 			return err
 		}
-		if cli.PrintNotes(changes); detach && len(changes.Changes) > 0 {
+		if cli.PrintNotes(changes); detach && len(changes.Changes) > 0 && !cli.JSON {
 			return cli.PrintChanges(ctx, changes, "")
 		}
 		if err := volumecmd.FollowMoves(ctx, cli, func(m holdfast.Move) bool { return m.From == n.ID && m.Active() && !detach }); err != nil {
 			return err
 		}
-		if n, err = cli.API().Node(ctx, n.ID); err != nil {
+		if *n, err = cli.API().Node(ctx, n.ID); err != nil {
 			return err
 		}
 	}
-	if len(n.Immovable) > 0 {
+	if len(n.Immovable) > 0 && !cli.JSON {
 		cli.Printf("these replicas stay, because their data is on %s: %s\n"+
 			"they are restarted and updated there; to stop one: holdfast stop SERVICE\n", n.Name, strings.Join(n.Immovable, ", "))
 	}

@@ -92,16 +92,29 @@ func nodeVerb(cli *command.CLI, verb, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " NODE...", Short: short, Args: command.Args(1, -1), ValidArgsFunction: cli.Complete(-1, command.NodeNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
-			for _, name := range names {
-				n, err := cli.API().ChangeNode(cmd.Context(), name, verb)
-				if err != nil {
-					return err
-				}
-				cli.Printf("%s: %s, %s\n", n.Name, nodeState(n), nodeRole(n, ""))
+			nodes, err := changeNodes(cmd.Context(), cli, names, verb)
+			if err != nil || !cli.JSON {
+				return err
 			}
-			return nil
+			return cli.PrintJSON(nodes)
 		},
 	}
+}
+
+// changeNodes applies verb to each node, and returns the changed nodes. Without --json, it prints a line for each.
+func changeNodes(ctx context.Context, cli *command.CLI, names []string, verb string) ([]api.NodeView, error) {
+	var nodes []api.NodeView
+	for _, name := range names {
+		n, err := cli.API().ChangeNode(ctx, name, verb)
+		if err != nil {
+			return nil, err
+		}
+		nodes = append(nodes, n)
+		if !cli.JSON {
+			cli.Printf("%s: %s, %s\n", n.Name, nodeState(n), nodeRole(n, ""))
+		}
+	}
+	return nodes, nil
 }
 
 func labelCommand(cli *command.CLI) *cobra.Command {
@@ -121,8 +134,7 @@ func labelCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			cli.Printf("%s: %s\n", n.Name, labelText(n.Status.Labels))
-			return nil
+			return cli.PrintResult(n, "%s: %s\n", n.Name, labelText(n.Status.Labels))
 		},
 	}
 }
