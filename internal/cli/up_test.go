@@ -318,3 +318,17 @@ func TestOrphans(t *testing.T) {
 		t.Errorf("it was removed: %v", err)
 	}
 }
+
+func TestUpPrintsHTTPSForRoutesWithTLS(t *testing.T) {
+	for https, want := range map[string]string{":443": "https://secure.test/", ":8443": "https://secure.test:8443/", "off": "https://secure.test/"} {
+		r := newRig(t)
+		r.agent.Put(t, &holdfast.Node{ID: "n1", Name: "one", Gateway: true, CPUs: 2, MemBytes: 4 << 30, HTTPS: https})
+		r.agent.World.Run(t)
+		r.project = arcade("nginx:1.27")
+		web := &r.project.Deployment.Services[1]
+		web.Routes = append(web.Routes, holdfast.Route{Host: "secure.test", PathPrefix: "/", Port: 80, TLS: &holdfast.TLS{From: holdfast.CertLocal}})
+		if out := r.ok("up"); !strings.Contains(out, want) || !strings.Contains(out, "http://arcade.test/") {
+			t.Errorf("with --https %s, want %s:\n%s", https, want, out)
+		}
+	}
+}

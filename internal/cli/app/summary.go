@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
 	"github.com/holdfast/holdfast/internal/cli/output"
@@ -29,9 +30,10 @@ func summary(ctx context.Context, cli *command.CLI, name string) error {
 		return err
 	}
 	local, t := cli.ServiceHost(ctx), &output.Table{}
+	tlsPort := sync.OnceValue(func() string { return httpsPort(ctx, cli, info.Node) })
 	for i := range v.Services {
 		s := &v.Services[i]
-		urls := append(routeURLs(info, s, local), portURLs(s, local)...)
+		urls := append(routeURLs(info, s, local, tlsPort), portURLs(s, local)...)
 		for i, u := range urls {
 			first := ""
 			if i == 0 {
@@ -62,8 +64,18 @@ func unreachable(v api.AppView) error {
 	return holdfast.Errorf(holdfast.ErrUnavailable, "%s is running, but is not fully reachable:\n%s", v.Name, strings.Join(notes, "\n"))
 }
 
-// routeURLs returns a service's gateway URLs. local is the host for routes that have none.
-func routeURLs(info api.Info, s *api.ServiceView, local string) []string {
+// httpsPort returns the port on which a node serves routes with TLS. It returns 443 if that is unknown, or if HTTPS is off there.
+func httpsPort(ctx context.Context, cli *command.CLI, node string) string {
+	n, err := cli.API().Node(ctx, node)
+	if err != nil {
+		return "443"
+	}
+	_, port, _ := net.SplitHostPort(n.HTTPS) // "off" has no port
+	return cmp.Or(port, "443")
+}
+
+// routeURLs returns a service's gateway URLs. local is the host for routes that have none. tlsPort is called only for routes with TLS.
+func routeURLs(info api.Info, s *api.ServiceView, local string, tlsPort func() string) []string {
 	var out []string
 	for _, r := range s.Routes {
 		host := cmp.Or(r.Host, local)
@@ -72,10 +84,14 @@ func routeURLs(info api.Info, s *api.ServiceView, local string) []string {
 			if err != nil {
 				continue
 			}
-			if port != "80" {
+			scheme, standard := "http", "80"
+			if r.TLS != nil {
+				scheme, standard, port = "https", "443", tlsPort()
+			}
+			if port != standard {
 				host += ":" + port
 			}
-			out = append(out, "http://"+host+cmp.Or(r.PathPrefix, "/"))
+			out = append(out, scheme+"://"+host+cmp.Or(r.PathPrefix, "/"))
 			break
 		}
 	}
