@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -85,7 +86,7 @@ func nodeAddress(n api.NodeView) string {
 	if n.Port == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s:%d", n.Address, n.Port)
+	return netip.AddrPortFrom(n.Address, n.Port).String()
 }
 
 func nodeVerb(cli *command.CLI, verb, short string) *cobra.Command {
