@@ -125,7 +125,7 @@ func checkOverview(ctx context.Context, cli *command.CLI) (err error) {
 	for _, err = range cli.API().WatchOverview(ctx) {
 		break
 	}
-	if errors.Is(err, holdfast.ErrNotFound) {
+	if errors.Is(err, holdfast.ErrUnsupported) {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "the agent is too old for the console: run holdfast cluster upgrade")
 	}
 	return err
