@@ -20,7 +20,7 @@ type RolloutQuery struct {
 
 type watchRolloutInput struct {
 	RolloutQuery
-	Before string `query:"before" doc:"The services before the change, as a JSON array of {name, release, want, stopped, phase, started}; phase and started are those of the rollout. Services not listed count as new"`
+	Before string `query:"before" doc:"The services before the change, as a JSON array of {name, release, desired, stopped, phase, started}; phase and started are those of the rollout. Services not listed count as new"`
 }
 
 type followRolloutInput struct {

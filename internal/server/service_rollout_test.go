@@ -1,6 +1,8 @@
 package server
 
 import (
+	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/holdfast/holdfast/pkg/api"
@@ -57,5 +59,17 @@ func TestGoal(t *testing.T) {
 		if got, _ := g.judge(lost); got != api.VerdictFailed {
 			t.Errorf("what waits for something that does not come is waited for by %+v", g)
 		}
+	}
+}
+
+func TestBeforeParameterNamesItsFields(t *testing.T) {
+	var names []string
+	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.ServiceBaseline]()) {
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		names = append(names, name)
+	}
+	before, _ := reflect.TypeFor[watchRolloutInput]().FieldByName("Before")
+	if doc, want := before.Tag.Get("doc"), "{"+strings.Join(names, ", ")+"}"; !strings.Contains(doc, want) {
+		t.Errorf("the description lacks %s: %s", want, doc)
 	}
 }
