@@ -1,7 +1,10 @@
 package cli
 
 import (
+	"io"
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/holdfast/holdfast/internal/cli/command"
@@ -71,5 +74,22 @@ func TestImagePruneAsks(t *testing.T) {
 	r.ok("image", "prune", "-a", "-f")
 	if got := strings.TrimSpace(r.ok("image", "ls", "-q")); got != "web:1" {
 		t.Errorf("left are %s", got)
+	}
+}
+
+func TestVolumePruneListsNodesOnce(t *testing.T) {
+	var listed atomic.Int32
+	agent := http.NewServeMux()
+	agent.HandleFunc("GET /v1/volumes", func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `[{"name": "a", "node": "n1"}, {"name": "b", "node": "n1"}]`)
+	})
+	agent.HandleFunc("GET /v1/nodes", func(w http.ResponseWriter, _ *http.Request) {
+		listed.Add(1)
+		io.WriteString(w, `[{"id": "n1", "name": "berlin"}]`)
+	})
+	r := newRig(t)
+	r.connectTo(agent)
+	if got := r.run("volume", "prune", "--all"); listed.Load() != 1 || strings.Count(got.errout, "berlin") != 2 {
+		t.Errorf("listed the nodes %d times:\n%s", listed.Load(), got.errout)
 	}
 }

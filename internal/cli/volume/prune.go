@@ -38,9 +38,10 @@ func pruneVolumes(ctx context.Context, cli *command.CLI, all, force bool) error 
 		cli.Note("kept %s: use --all to delete named volumes too", output.Plural(named, "unused volume"))
 	}
 	if len(found) > 0 && !force {
+		nodeNames := cli.NodeNamer(ctx)
 		t := output.NewTable("VOLUME", "SIZE", "AGE", "NODE")
 		for _, v := range found {
-			t.AddRow(v.Name, output.Size(v.SizeBytes), output.Age(cli.Now(), v.Created), cli.NodeNamer(ctx).Replace(v.Node))
+			t.AddRow(v.Name, output.Size(v.SizeBytes), output.Age(cli.Now(), v.Created), nodeNames.Replace(v.Node))
 		}
 		if err := t.Write(cli.Stderr); err != nil {
 			return err
