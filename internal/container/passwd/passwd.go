@@ -59,10 +59,13 @@ func findUser(root int, name string) (User, error) {
 	uid, numeric := parseID(name)
 	u, found := User{UID: uid, Home: "/"}, false
 	login := ""
-	err := eachEntry(root, "/etc/passwd", 7, func(f []string) bool {
+	err := eachEntry(root, "/etc/passwd", 4, func(f []string) bool {
 		id, ok := parseID(f[2])
 		if gid, gok := parseID(f[3]); ok && gok && (f[0] == name || numeric && id == uid) {
-			u.UID, u.GID, u.Home, login, found = id, gid, f[5], f[0], true
+			u.UID, u.GID, login, found = id, gid, f[0], true
+			if len(f) > 5 {
+				u.Home = f[5]
+			}
 		}
 		return !found
 	})
@@ -94,7 +97,7 @@ func findGroup(root int, name string) (uint32, error) {
 	}
 	var gid uint32
 	found := false
-	err := eachEntry(root, "/etc/group", 4, func(f []string) bool {
+	err := eachEntry(root, "/etc/group", 3, func(f []string) bool {
 		id, ok := parseID(f[2])
 		if ok && f[0] == name {
 			gid, found = id, true

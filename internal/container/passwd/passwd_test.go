@@ -32,8 +32,8 @@ func openRoot(t testing.TB) (int, string) {
 func TestLookup(t *testing.T) {
 	root, dir := openRoot(t)
 	files := map[string]string{
-		"etc/passwd": "root:x:0:0:root:/root:/bin/sh\nbroken\nneg:x:-1:0::/:\napp:x:1000:1001::/data:/bin/sh\n1234:x:5:6::/odd:\n",
-		"etc/group":  "root:x:0:\napp:x:1001:\nextra:x:2000:app,other\nmore:x:2001:app\n",
+		"etc/passwd": "root:x:0:0:root:/root:/bin/sh\nbroken\nneg:x:-1:0::/:\napp:x:1000:1001::/data:/bin/sh\n1234:x:5:6::/odd:\nshort:x:7:8\n",
+		"etc/group":  "root:x:0:\napp:x:1001:\nextra:x:2000:app,other\nmore:x:2001:app\nbare:x:2002\n",
 	}
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
@@ -49,6 +49,8 @@ func TestLookup(t *testing.T) {
 		{"1000", nil, User{UID: 1000, GID: 1001, Groups: []uint32{2000, 2001}, Home: "/data"}},
 		{"app:extra", nil, User{UID: 1000, GID: 2000, Home: "/data"}},
 		{"app:7", []string{"more", "9", "more"}, User{UID: 1000, GID: 7, Groups: []uint32{9, 2001}, Home: "/data"}},
+		{"7", nil, User{UID: 7, GID: 8, Home: "/"}}, // not group 0
+		{"short:bare", nil, User{UID: 7, GID: 2002, Home: "/"}},
 		{"4444", nil, User{UID: 4444, Home: "/"}},
 		{"1234", nil, User{UID: 5, GID: 6, Home: "/odd"}},
 	} {
