@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Streams are a runtime's ends of a container's standard streams. Without a terminal, the outputs are FIFOs that the container holds
@@ -26,6 +27,7 @@ type Streams struct {
 	outputs  []*Stream // stdout, and stderr unless there is a terminal
 	terminal *os.File  // the master, or nil
 	started  atomic.Bool
+	closed   atomic.Bool
 
 	mu    sync.Mutex
 	stdin *os.File // nil if there is none, or it is closed
@@ -158,6 +160,7 @@ func (s *Streams) Close() {
 	if s == nil {
 		return
 	}
+	s.closed.Store(true)
 	for _, output := range s.outputs {
 		output.Stop()
 		if s.started.Load() {
@@ -184,12 +187,15 @@ type MainProcess struct {
 	CloseStdin func() error
 }
 
-// Attach connects a client to the streams and to p.
+// Attach connects a client to the streams and to p. It returns ErrNotFound if the container has just exited.
 func (s *Streams) Attach(p MainProcess) (container.Exec, error) {
 	a := &attached{streams: s, process: p}
 	if err := a.open(); err != nil {
 		a.Close()
 		a.files.Close()
+		if s.closed.Load() {
+			err = holdfast.Errorf(holdfast.ErrNotFound, "it has exited")
+		}
 		return nil, fmt.Errorf("attach to container: %w", err)
 	}
 	return NewExec(a.files, a), nil

@@ -3,11 +3,14 @@
 package stdio
 
 import (
+	"errors"
 	"io"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 func openFIFOs(t *testing.T) (s *Streams, theirs Files, logPath string) {
@@ -58,5 +61,17 @@ func TestAttachAfterStdinIsClosed(t *testing.T) {
 	defer second.Close()
 	if second.Stdin() != nil {
 		t.Error("the second client got a stdin")
+	}
+}
+
+func TestAttachToAFinishedTerminalIsNotFound(t *testing.T) {
+	s, _, _ := openFIFOs(t)
+	var err error
+	if s.terminal, err = os.Open(os.DevNull); err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	if _, err := s.Attach(MainProcess{}); !errors.Is(err, holdfast.ErrNotFound) {
+		t.Errorf("got %v", err)
 	}
 }
