@@ -17,6 +17,8 @@ func heldBytes(r *http.Request) int64 {
 	switch {
 	case r.ProtoMajor < 2:
 		return 0
+	case r.ProtoMajor == 3 && r.ContentLength < 0 && (r.Method == http.MethodGet || r.Method == http.MethodHead):
+		return 0 // quic-go reports an unknown length also for a request without a body
 	case r.ContentLength < 0:
 		return streamWindow
 	}

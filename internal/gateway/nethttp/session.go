@@ -62,6 +62,7 @@ func (x *exchange) acquire(r *http.Request, req affinity.Request) (*affinity.Ass
 	if assignment != nil {
 		return assignment, nil
 	}
+	req.Want.Bytes = 0 // whilePending counts them
 	err := x.whilePending(r, func(ctx context.Context) (err error) {
 		assignment, err = x.affinity.Acquire(ctx, req)
 		return err
