@@ -40,8 +40,8 @@ func (v *service) announce(all bool, done func()) {
 	})
 }
 
-// repairPresence announces this node's clients if the log's record of them is wrong or suspected.
-func (v *service) repairPresence() {
+// repairPresence announces this node's clients if the log's record of them is wrong or suspected, and reports whether it is.
+func (v *service) repairPresence() bool {
 	a := &v.announcer
 	a.Lock()
 	idle := a.inFlight.Load() == 0
@@ -53,6 +53,7 @@ func (v *service) repairPresence() {
 	if idle && (wrong || suspected) {
 		v.announce(wrong, func() {})
 	}
+	return wrong || suspected
 }
 
 // announce announces the changes that c's command made, if any. It holds c's reply until then, so

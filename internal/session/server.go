@@ -276,7 +276,7 @@ func (s *Server) Accept(ctx context.Context, fds []int32) {
 }
 
 // The sweep for expired keys runs every sweepEvery and may use 1/sweepShare of that time. While no
-// key is about to expire, it runs every idleSweepEvery.
+// key is about to expire and presence needs no repair, it runs every idleSweepEvery.
 const (
 	sweepEvery     = 100 * time.Millisecond
 	idleSweepEvery = 500 * time.Millisecond
@@ -293,10 +293,10 @@ func (s *Server) sweep(ctx context.Context) {
 		}
 		s.mu.RUnlock()
 		for _, v := range all {
-			v.repairPresence()
+			repairing := v.repairPresence()
 			now := v.time(time.Now())
 			v.sweep(now, time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
-			if v.expiresBy(now + idleSweepEvery.Milliseconds()) {
+			if repairing || v.expiresBy(now + idleSweepEvery.Milliseconds()) {
 				period = sweepEvery
 			}
 		}
