@@ -114,7 +114,9 @@ func (o *Owners) Run(ctx context.Context) {
 
 // renew keeps sessions with long-running requests alive in the store until ctx is done.
 func (o *Owners) renew(ctx context.Context) {
-	for pause.For(ctx, pause.Aligned(min(o.renewal(), ownership.InitialTTL/4))) == nil {
+	const shortest = 10 * time.Millisecond // a tiny ttl must not make this a busy loop
+	period := min(max(o.renewal(), shortest), ownership.InitialTTL/4)
+	for pause.For(ctx, pause.Aligned(period)) == nil {
 		var all errgroup.Group
 		all.SetLimit(renewAtOnce)
 		for _, h := range o.dueForRenewal() {

@@ -24,5 +24,8 @@ func For(ctx context.Context, d time.Duration) error {
 // Periodic work waits for that instead of period. All such work of a node then runs in a few
 // wakeups, each of which costs an idle process more than the work itself.
 func Aligned(period time.Duration) time.Duration {
+	if period <= 0 {
+		return 0
+	}
 	return period - time.Duration(time.Now().UnixNano())%period
 }
