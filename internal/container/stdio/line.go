@@ -2,7 +2,7 @@
 // attached clients. It never blocks a container for longer than a file write takes. Output that
 // cannot be logged is dropped and counted.
 //
-// May import only package container and libraries.
+// May import only packages holdfast and container, and libraries.
 package stdio
 
 import (
