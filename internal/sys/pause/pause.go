@@ -8,16 +8,15 @@ import (
 	"time"
 )
 
-// For waits for d. If ctx is done first, it returns ctx's cause.
+// For waits for d. If ctx is done by then, it returns ctx's cause.
 func For(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
-		return nil
 	case <-ctx.Done():
-		return context.Cause(ctx)
 	}
+	return context.Cause(ctx)
 }
 
 // Aligned returns the time until the wall clock's next multiple of period, which is at most period.
