@@ -419,11 +419,13 @@ func TestCompressedResponseStaysTruncated(t *testing.T) {
 				io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 100000\r\n\r\nbegin")
 			}
 		})
-		_, br := r.raw("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
-		resp, err := http.ReadResponse(br, nil)
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+r.addr+"/", nil)
+		req.Header.Set("Accept-Encoding", "gzip")
+		resp, err := r.client().Do(req)
 		if err != nil {
 			return // aborted before the head was sent, which is fine too
 		}
+		defer resp.Body.Close()
 		if _, err := io.ReadAll(resp.Body); err == nil {
 			t.Error("the answer looked whole")
 		}

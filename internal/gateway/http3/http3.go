@@ -140,12 +140,8 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 	}()
-	// httputil.ReverseProxy aborts a broken response only if this key shows that it runs under a
-	// net/http server.
-	s.handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), http.ServerContextKey, std)))
+	s.handler.ServeHTTP(w, r)
 }
-
-var std = &http.Server{}
 
 // drain waits for clients to disconnect. It closes the remaining connections once no request has
 // been in flight for lingerFor, or after grace.

@@ -221,8 +221,14 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request) {
 	x.copy = s.newMirrorRequest(x, r)
 	defer x.copy.end()
 	x.body = newReplayBody(r, x.copy.tee(stallReader{x.rec, r.Body}), s.replayLimit(x))
+	// The proxy aborts a broken response only under a net/http server. HTTP/2 and HTTP/3 streams come from other servers.
+	if r.Context().Value(http.ServerContextKey) == nil {
+		r = r.WithContext(context.WithValue(r.Context(), http.ServerContextKey, otherServer))
+	}
 	s.proxy.ServeHTTP(w, r)
 }
+
+var otherServer = new(http.Server)
 
 // finish records the request's statistics. It also runs when the proxy panics with
 // http.ErrAbortHandler.
