@@ -31,7 +31,7 @@ func (d *process) api(
 	}
 	return server.New(server.Config{
 		State: d.state, Engine: replicas, Now: d.clock.Now,
-		Images: d.images, Volumes: vols, Stale: d.peer.Quorum.Stale, Recovery: recoverer,
+		Images: d.images, Volumes: vols, Stale: d.peer.Quorum.Stale, DisksFull: d.cluster.DisksFull, Recovery: recoverer,
 		Router: gatewayproc.Router{State: d.state, NodeID: d.node.ID}, Metrics: d.peer.Metrics(), Info: d.info, Cluster: d.cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
 			return slices.Concat(

@@ -135,7 +135,7 @@ func (ms *Membership) serveStore(ctx context.Context, conn *cluster.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go ms.cancelWhenLeaderless(ctx, *held, cancel)
-	remote.ServeConn(ctx, conn, view, remote.Access{})
+	remote.ServeConn(ctx, conn, ms.fullDisks.Announce(view), remote.Access{})
 }
 
 // leaderCheckEvery is how often a member that serves a worker checks that it has a leader.
@@ -163,7 +163,7 @@ func (ms *Membership) cancelWhenLeaderless(ctx context.Context, held backend, en
 func (ms *Membership) servePeerStatus(w http.ResponseWriter, r *http.Request) {
 	var status recovery.PeerStatus
 	if engine := ms.booted.Load(); engine != nil {
-		status.Applied = engine.Applied()
+		status.Applied, status.DiskFull = engine.Applied(), engine.DiskFull()
 	}
 	if ms.state.Load() != nil {
 		ctx, cancel := context.WithTimeout(r.Context(), recovery.StatusReadTimeout)

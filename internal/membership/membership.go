@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/sys/durable"
@@ -74,6 +75,8 @@ type Membership struct {
 	creds  *cluster.Credentials
 	dialer *cluster.Dialer
 	roster savedRoster
+
+	fullDisks recovery.FullDisks
 
 	endorsed sync.Map // by endorsedKey, the roster revision against which the endorsement was verified
 

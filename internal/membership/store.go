@@ -188,12 +188,15 @@ func (ms *Membership) dialMember(ctx context.Context) (net.Conn, error) {
 	return nil, cmp.Or(failed, holdfast.Errorf(holdfast.ErrUnavailable, "no cluster member is known"))
 }
 
-// ReadQuorum succeeds if a quorum confirms a read.
+// ReadQuorum succeeds if a quorum confirms a read. On a worker, it also updates DisksFull.
 func (ms *Membership) ReadQuorum(ctx context.Context) error {
 	if engine := ms.engine.Load(); engine != nil && !engine.HasLeader() { // etcd would log each attempt
 		return recovery.ErrNoQuorum
 	}
-	_, _, err := ms.kv.Range(ctx, "\x00")
+	entries, _, err := ms.kv.Range(ctx, recovery.ProbePrefix)
+	if err == nil && !ms.HoldsState() {
+		ms.fullDisks.Adopt(entries)
+	}
 	return err
 }
 

@@ -23,14 +23,16 @@ const StatusPath = "/cluster/status"
 const (
 	// StatusReadTimeout is how long a node may try to reach a quorum before it reports its status.
 	StatusReadTimeout = 1500 * time.Millisecond
-	statusTimeout     = 2 * StatusReadTimeout
-	maxStatus         = 1 << 10
+	// StatusTimeout is how long to wait for a node's status.
+	StatusTimeout = 2 * StatusReadTimeout
+	maxStatus     = 1 << 10
 )
 
-// PeerStatus is a node's report to a member that is about to run a recovery.
+// PeerStatus is a node's report to a member that cannot rely on the cluster state, as before a recovery.
 type PeerStatus struct {
-	Quorum  bool   `json:"quorum"`            // a quorum has just confirmed a read of this node
-	Applied uint64 `json:"applied,omitempty"` // index of the last Raft entry that it has applied; 0 on a worker
+	Quorum   bool   `json:"quorum"`             // a quorum has just confirmed a read of this node
+	Applied  uint64 `json:"applied,omitempty"`  // index of the last Raft entry that it has applied; 0 on a worker
+	DiskFull bool   `json:"diskFull,omitempty"` // as the leader, it would refuse writes
 }
 
 // AskPeers returns, by node ID, the status of the other nodes in snap that respond within 3 s.
@@ -42,7 +44,7 @@ func AskPeers(ctx context.Context, creds *cluster.Credentials, snap *store.Snaps
 		}
 	}
 	dialer := cluster.Dialer{Credentials: creds, Address: func(id string) (string, error) { return addresses[id], nil }}
-	client := &http.Client{Transport: dialer.Transport(), Timeout: statusTimeout}
+	client := &http.Client{Transport: dialer.Transport(), Timeout: StatusTimeout}
 	defer client.CloseIdleConnections()
 	var (
 		asking sync.WaitGroup
@@ -51,7 +53,7 @@ func AskPeers(ctx context.Context, creds *cluster.Credentials, snap *store.Snaps
 	)
 	for id := range addresses {
 		asking.Go(func() {
-			if status, err := askPeer(ctx, client, id); err == nil {
+			if status, err := AskPeer(ctx, client, id); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				peers[id] = status
@@ -62,7 +64,8 @@ func AskPeers(ctx context.Context, creds *cluster.Credentials, snap *store.Snaps
 	return peers
 }
 
-func askPeer(ctx context.Context, client *http.Client, id string) (status PeerStatus, _ error) {
+// AskPeer returns the status of the node with that ID. client must use a cluster.Dialer's transport.
+func AskPeer(ctx context.Context, client *http.Client, id string) (status PeerStatus, _ error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+id+StatusPath, nil)
 	if err != nil {
 		return status, err

@@ -1,5 +1,5 @@
-// Package recovery detects the loss of quorum and recovers a cluster from a surviving member, from
-// a backup, or at new addresses.
+// Package recovery detects the loss of quorum and full disks, and recovers a cluster from a surviving
+// member, from a backup, or at new addresses.
 //
 // Recovery and restore work the same way. The running agent stages an archive in its data directory
 // and restarts. Each start applies a staged archive before the node contacts any other, so a crash

@@ -38,12 +38,21 @@ type addWebhookInput struct{ Body api.WebhookRequest }
 
 func (s *Server) listAlerts(ctx context.Context, _ *struct{}) ([]holdfast.Alert, error) {
 	snap := s.cfg.State.Snapshot()
-	alerts := alert.Firing(snap, s.cfg.Now())
+	alerts := s.firing(snap)
 	if s.stale() != nil {
 		confirmed, _ := s.cfg.Stale()
 		alerts = slices.Insert(alerts, 0, alert.NoQuorum(snap.NodeName(s.cfg.Info().Node), confirmed))
 	}
 	return filterVisible(ctx, alerts, caller.seesAlert), nil
+}
+
+// firing returns the alerts of a node that has a quorum, critical ones first.
+func (s *Server) firing(snap *store.Snapshot) []holdfast.Alert {
+	alerts := alert.Firing(snap, s.cfg.Now())
+	if since, full := s.disksFull(); full {
+		return slices.Insert(alerts, 0, alert.DisksFull(since))
+	}
+	return alerts
 }
 
 // seesAlert reports whether an alert is about the caller's apps or about a node. Only unscoped callers see the others.

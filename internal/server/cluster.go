@@ -65,6 +65,7 @@ type NodePath struct {
 func (s *Server) clusterView(context.Context, *struct{}) (api.ClusterView, error) {
 	snap := s.cfg.State.Snapshot()
 	v := api.ClusterView{ClusterInfo: s.cfg.Cluster(), Nodes: []api.NodeView{}, Stale: s.stale()}
+	_, v.DisksFull = s.disksFull()
 	if v.Stale == nil {
 		v.Leader, _ = snap.Leader("control")
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast/holdfast/internal/plan/alert"
 	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -67,7 +66,7 @@ func (s *Server) overview(snap *store.Snapshot, c caller, self string) api.Overv
 		Kubernetes: snap.OnKubernetes(), Stale: s.stale(), Alerts: []holdfast.Alert{},
 		Nodes: summarizeNodes(snap), Services: summarizeServices(snap, c), Volumes: summarizeVolumes(snap, c),
 	}
-	for _, a := range alert.Firing(snap, o.Time) {
+	for _, a := range s.firing(snap) {
 		if c.seesAlert(a) {
 			o.Alerts = append(o.Alerts, a)
 		}

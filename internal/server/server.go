@@ -54,6 +54,8 @@ type Config struct {
 	// Stale reports whether the node lacks quorum, and when a quorum last confirmed State (zero if never). Default: the
 	// node has quorum.
 	Stale func() (confirmed time.Time, stale bool)
+	// DisksFull reports whether the members' disks are too full to write State, and since when. Default: they are not.
+	DisksFull func() (since time.Time, full bool)
 	// LocalOnly refuses all but status, logs, volume export and recovery. Images, Router and Metrics may be nil then.
 	LocalOnly bool
 	// CheckUnused returns ErrConflict if a machine has the address of a new floating IP. Default: no check.

@@ -60,12 +60,18 @@ func (s *Server) singlePoints(_ context.Context, in *AppPath) ([]api.SinglePoint
 	if snap.Nodes.Len() < 2 || snap.OnKubernetes() {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this report needs a cluster of machines: see holdfast safety")
 	}
+	if err := s.checkWritable(); err != nil {
+		return nil, err
+	}
 	return append([]api.SinglePoint{}, safety.SinglePoints(snap, in.App)...), nil
 }
 
 func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, error) {
 	snap := s.cfg.State.Snapshot()
 	if _, err := viewApp(snap, in.App); err != nil {
+		return nil, err
+	}
+	if err := s.checkWritable(); err != nil {
 		return nil, err
 	}
 	out := []api.SafetyReport{}

@@ -3,6 +3,7 @@ package server
 import (
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
@@ -26,6 +27,22 @@ func (s *Server) stale() *api.Stale {
 	}
 }
 
+// disksFull reports whether full disks keep the state from being written. A node without quorum cannot know.
+func (s *Server) disksFull() (since time.Time, full bool) {
+	if s.cfg.DisksFull == nil || s.stale() != nil {
+		return time.Time{}, false
+	}
+	return s.cfg.DisksFull()
+}
+
+// checkWritable returns ErrUnavailable while the disks are full. Predictions assume that the cluster can react to a fault.
+func (s *Server) checkWritable() error {
+	if _, full := s.disksFull(); full {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "not safe: %s: %s", api.DisksFullText, api.DisksFullAdvice)
+	}
+	return nil
+}
+
 // localOperations are the operations allowed with Config.LocalOnly.
 var localOperations = []string{
 	"openapi", "info", "get-caller", "get-cluster", "list-nodes", "get-node", "events", "list-audit", "list-routes", "list-alerts", "watch-overview", "list-diffs",
@@ -43,10 +60,13 @@ func (s *Server) allowStale(c caller, op string, r rule) error {
 		"use another member, or run the command on the node itself", c.who)
 }
 
-// markStale is the middleware that sets StaleHeader and enforces Config.LocalOnly.
+// markStale is the middleware that sets StaleHeader and DisksFullHeader, and enforces Config.LocalOnly.
 func (s *Server) markStale(ctx huma.Context, next func(huma.Context)) {
 	if stale := s.stale(); stale != nil {
 		ctx.SetHeader(api.StaleHeader, strconv.FormatInt(stale.AgeSeconds, 10))
+	}
+	if _, full := s.disksFull(); full {
+		ctx.SetHeader(api.DisksFullHeader, "true")
 	}
 	if s.cfg.LocalOnly && !slices.Contains(localOperations, ctx.Operation().OperationID) {
 		_, w := humago.Unwrap(ctx)

@@ -22,6 +22,7 @@ func (s *Server) routeSystem() {
 			info := s.cfg.Info()
 			info.Problems = append(info.Problems, s.problems(ctx)...)
 			info.Stale = s.stale()
+			_, info.DisksFull = s.disksFull()
 			if callerIn(ctx).scoped() {
 				info.Problems = filterVisible(ctx, info.Problems, func(c caller, p api.Problem) bool { return p.App == "" || c.sees(p.App) })
 			}

@@ -20,6 +20,8 @@ type Info struct {
 	Registry string    `json:"registry,omitempty" doc:"Address of the image registry, as host:port"`
 	Problems []Problem `json:"problems,omitempty" doc:"Problems on this node"`
 	Stale    *Stale    `json:"stale,omitempty" doc:"Set while the node has no quorum"`
+
+	DisksFull bool `json:"disksFull,omitempty" doc:"The members' disks are too full to write the cluster state"`
 }
 
 // Problem is a condition on a node that needs an operator, typically one that makes services unreachable.

@@ -32,7 +32,8 @@ type Client struct {
 	dial   func(context.Context) (net.Conn, error)
 	http   *http.Client
 
-	onStale func(Stale)
+	onStale     func(Stale)
+	onDisksFull func()
 }
 
 // Dial returns a client for the agent that listens on a Unix socket. It connects on first use.
@@ -241,7 +242,13 @@ func apiPath(parts ...string) string {
 // the first request.
 func (c *Client) OnStale(f func(Stale)) { c.onStale = f }
 
+// OnDisksFull is like OnStale, for responses with DisksFullHeader.
+func (c *Client) OnDisksFull(f func()) { c.onDisksFull = f }
+
 func (c *Client) noteStale(h http.Header) {
+	if h.Get(DisksFullHeader) != "" && c.onDisksFull != nil {
+		c.onDisksFull()
+	}
 	if age, err := strconv.ParseInt(h.Get(StaleHeader), 10, 64); err == nil && c.onStale != nil {
 		c.onStale(Stale{AgeSeconds: age})
 	}

@@ -40,6 +40,8 @@ type ClusterView struct {
 	Nodes   []NodeView `json:"nodes"`
 	Warning string     `json:"warning,omitempty" doc:"Failures that a cluster of this size cannot tolerate"`
 	Stale   *Stale     `json:"stale,omitempty" doc:"Set while the responding node has no quorum"`
+
+	DisksFull bool `json:"disksFull,omitempty" doc:"The members' disks are too full to write the cluster state"`
 }
 
 // NodeView is a node with its status in the cluster.
@@ -79,6 +81,16 @@ const KillDelay = time.Second
 type RecoveryReport struct {
 	Notes []string `json:"notes" doc:"What changes and what may be lost, one fact per line"`
 }
+
+// DisksFullHeader is on every response while the members' disks are too full to write the cluster state. What the node
+// reports may then be out of date.
+const DisksFullHeader = "Holdfast-Disks-Full"
+
+// The description of the condition that DisksFullHeader reports, and its remedy.
+const (
+	DisksFullText   = "the members' disks are full, so the cluster state cannot be written and nothing can fail over or restart"
+	DisksFullAdvice = "free space on the disk of each member's data directory, or enlarge it"
+)
 
 // StaleHeader is on every response of a node without quorum. Its value is Stale.AgeSeconds.
 const StaleHeader = "Holdfast-Stale"

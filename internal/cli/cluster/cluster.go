@@ -63,8 +63,8 @@ func tokenCommand(cli *command.CLI) *cobra.Command {
 func statusCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show members, leader, quorum and fault tolerance", Args: command.Args(0, 0),
-		Long: "Exits with a non-zero code when the responding node has no quorum. To fail on a dead node too, use\n" +
-			"`holdfast cluster alerts --fail-on critical`.",
+		Long: "Exits with a non-zero code when the responding node has no quorum, or the members' disks are too full to write\n" +
+			"the cluster state. To fail on a dead node too, use `holdfast cluster alerts --fail-on critical`.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v, err := cli.API().Cluster(cmd.Context())
 			if err != nil {
@@ -76,6 +76,11 @@ func statusCommand(cli *command.CLI) *cobra.Command {
 			case v.Stale != nil:
 				cli.Printf("cluster   %s\nquorum    lost\n", v.ID)
 				return command.ErrNoQuorum
+			case v.DisksFull && cli.JSON:
+				return errors.Join(cli.PrintJSON(v), command.ErrDisksFull)
+			case v.DisksFull:
+				cli.Printf("cluster   %s\nstate     cannot be written\n", v.ID)
+				return command.ErrDisksFull
 			case cli.JSON:
 				return cli.PrintJSON(v)
 			}

@@ -34,8 +34,9 @@ type CLI struct {
 	most    int            // concurrent image pulls and builds; 0 means the default
 	naming  *pflag.FlagSet // the flags that name an app
 
-	client    *api.Client
-	staleOnce sync.Once
+	client        *api.Client
+	staleOnce     sync.Once
+	disksFullOnce sync.Once
 }
 
 // DefaultSocket is the API socket of the machine's main agent.
@@ -51,6 +52,7 @@ func (cli *CLI) API() *api.Client {
 	if cli.client == nil {
 		cli.client = cli.connect()
 		cli.client.OnStale(cli.warnStale)
+		cli.client.OnDisksFull(cli.warnDisksFull)
 	}
 	return cli.client
 }

@@ -17,6 +17,9 @@ const QuorumAdvice = "bring the other members back; if their addresses changed, 
 // ErrNoQuorum is the error of a command that finds the cluster without quorum.
 var ErrNoQuorum = holdfast.Errorf(holdfast.ErrUnavailable, "no quorum: %s", QuorumAdvice)
 
+// ErrDisksFull is the error of a command that finds the members' disks too full to write the cluster state.
+var ErrDisksFull = holdfast.Errorf(holdfast.ErrUnavailable, "%s: %s", api.DisksFullText, api.DisksFullAdvice)
+
 // StaleText describes a node that has no quorum, and the age of its state.
 func StaleText(s api.Stale) string {
 	if s.AgeSeconds < 0 {
@@ -28,6 +31,13 @@ func StaleText(s api.Stale) string {
 // warnStale prints one warning per run.
 func (cli *CLI) warnStale(s api.Stale) {
 	cli.staleOnce.Do(func() { cli.Note("%s %s", cli.ErrStyle().Yellow("warning:"), StaleText(s)) })
+}
+
+// warnDisksFull is like warnStale, for a state that cannot be written.
+func (cli *CLI) warnDisksFull() {
+	cli.disksFullOnce.Do(func() {
+		cli.Note("%s the members' disks are full; the cluster state cannot be written and may be out of date", cli.ErrStyle().Yellow("warning:"))
+	})
 }
 
 // WatchQuorum warns if the node loses quorum while a command follows a stream, until stop is

@@ -20,8 +20,8 @@ func DoctorCommand(cli *command.CLI) *cobra.Command {
 	return &cobra.Command{
 		Use: "doctor", Short: "Check this machine for problems and suggest fixes", Args: command.Args(0, 0),
 		Long: "Checks the host requirements for containers and asks the agent, if one is running, for problems. It\n" +
-			"changes nothing. Exits with a non-zero code when containers cannot run here or the node has no\n" +
-			"quorum.",
+			"changes nothing. Exits with a non-zero code when containers cannot run here, the node has no\n" +
+			"quorum, or the members' disks are too full to write the cluster state.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := cli.RequireLocal("node doctor"); err != nil {
 				return err
@@ -44,14 +44,19 @@ func DoctorCommand(cli *command.CLI) *cobra.Command {
 				checks[i].Severe = slices.ContainsFunc(volumes, func(v api.VolumeInfo) bool { return v.Replication != nil })
 			}
 			checks = append(checks, agentChecks(cli, info, running)...)
-			if info.Stale == nil {
-				return printChecks(cli, checks)
+			var cause error
+			switch {
+			case info.Stale != nil:
+				cause = command.ErrNoQuorum
+				checks = append(checks, api.Check{What: "quorum", Found: command.StaleText(*info.Stale), Advice: command.QuorumAdvice, Severe: true})
+			case info.DisksFull:
+				cause = command.ErrDisksFull
+				checks = append(checks, api.Check{What: "cluster state", Found: api.DisksFullText, Advice: api.DisksFullAdvice, Severe: true})
 			}
-			checks = append(checks, api.Check{What: "quorum", Found: command.StaleText(*info.Stale), Advice: command.QuorumAdvice, Severe: true})
-			if err := printChecks(cli, checks); !errors.Is(err, holdfast.ErrUnsupported) {
+			if err := printChecks(cli, checks); cause == nil || !errors.Is(err, holdfast.ErrUnsupported) {
 				return err
 			}
-			return command.ErrNoQuorum
+			return cause
 		},
 	}
 }

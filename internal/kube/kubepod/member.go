@@ -285,7 +285,8 @@ func (m *member) api(replicas *engine.Engine, others *forward.Forwarder) (*serve
 	gateway := gatewayproc.NewMonitor(m.gateway())
 	return server.New(server.Config{
 		State: m.state, Engine: replicas, Images: m.images, Volumes: engine.Volumes{Engine: replicas}, Stale: m.Quorum.Stale,
-		Router: gatewayproc.Router{State: m.state, NodeID: m.node.ID}, Metrics: m.Metrics(), Info: m.info, Cluster: m.Cluster.Info,
+		DisksFull: m.Cluster.DisksFull,
+		Router:    gatewayproc.Router{State: m.state, NodeID: m.node.ID}, Metrics: m.Metrics(), Info: m.info, Cluster: m.Cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
 			return slices.Concat(gateway.Problems(ctx), sessions.Problems(ctx, others))
 		},

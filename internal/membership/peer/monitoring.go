@@ -64,6 +64,7 @@ func (p *Peer) startMonitoring(ctx context.Context, group *errgroup.Group) {
 func (p *Peer) notifyQuorum(ctx context.Context, state *store.Store, stale func() (time.Time, bool)) error {
 	return p.Notifier().Run(ctx, &notify.Quorum{
 		Node: p.id(), Snapshot: state.Snapshot, Stale: stale, File: filepath.Join(p.Cluster.Config().DataDir, "notifications.json"), Log: p.Log,
+		DisksFull: p.Cluster.DisksFull,
 		Peers: func(ctx context.Context) map[string]recovery.PeerStatus {
 			return recovery.AskPeers(ctx, p.Cluster.Credentials(), state.Snapshot())
 		},

@@ -153,6 +153,7 @@ func (p *Peer) Start(ctx context.Context, group *errgroup.Group, holdsLease func
 	group.Go(func() error { return p.Cluster.RenewCertificates(ctx) })
 	if p.Cluster.Engine() != nil {
 		group.Go(func() error { return p.Cluster.ReconcileMembers(ctx) })
+		group.Go(func() error { return p.Cluster.WatchDisks(ctx) })
 	}
 	group.Go(func() error { return p.rateSharer().Run(ctx) })
 	group.Go(func() error {

@@ -163,7 +163,7 @@ func TestQuorum(t *testing.T) {
 				for _, stale := range []bool{true, true, false, false} { // the agent restarts each time
 					began := time.Now()
 					r.run(&Quorum{
-						Node: "b", Snapshot: r.state.Snapshot, File: file, Log: discard,
+						Node: "b", Snapshot: r.state.Snapshot, File: file, Log: discard, DisksFull: func() (time.Time, bool) { return began, false },
 						Stale: func() (time.Time, bool) { return began, stale }, Peers: func(context.Context) peers { return tt.peers },
 					}, tt.lasts)
 				}
@@ -172,6 +172,24 @@ func TestQuorum(t *testing.T) {
 					t.Errorf("the file has the URL: %s", text)
 				}
 			})
+		})
+	}
+}
+
+func TestFullDisksAreReportedByOneMember(t *testing.T) {
+	for other, want := range map[string]string{"a": "", "c": "StateDisksFull firing, StateDisksFull resolved"} {
+		synctest.Test(t, func(t *testing.T) {
+			r, began := newRig(t), time.Now()
+			r.frozen.Store(true)
+			r.run(&Quorum{
+				Node: "b", Snapshot: r.state.Snapshot, File: filepath.Join(t.TempDir(), "missing", "outboxes"), Log: discard,
+				Stale:     func() (time.Time, bool) { return began, false },
+				DisksFull: func() (time.Time, bool) { return began, time.Since(began) < time.Minute },
+				Peers: func(context.Context) map[string]recovery.PeerStatus {
+					return map[string]recovery.PeerStatus{other: {Quorum: true, DiskFull: true}}
+				},
+			}, 2*time.Minute)
+			r.expect("ops", want)
 		})
 	}
 }

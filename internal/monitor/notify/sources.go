@@ -56,14 +56,16 @@ func (l Leader) update(ctx context.Context, w holdfast.Webhook, change outboxCha
 // QuorumPatience is how long a member must lack quorum before it reports that. Elections and agent restarts are shorter.
 const QuorumPatience = 10 * time.Second
 
-// Quorum is the Source of one alert: that this member has no quorum. It never writes to the cluster state.
+// Quorum is the Source of the alerts that cannot be stored: this member has no quorum, or the members' disks are full.
+// It never writes to the cluster state.
 type Quorum struct {
-	Node     string                 // ID
-	Snapshot func() *store.Snapshot // the last known state
-	Stale    func() (confirmed time.Time, stale bool)
-	Peers    func(context.Context) map[string]recovery.PeerStatus // see recovery.AskPeers
-	File     string                                               // keeps the outboxes across restarts; it has no URLs
-	Log      *slog.Logger
+	Node      string                 // ID
+	Snapshot  func() *store.Snapshot // the last known state
+	Stale     func() (confirmed time.Time, stale bool)
+	DisksFull func() (since time.Time, full bool)
+	Peers     func(context.Context) map[string]recovery.PeerStatus // see recovery.AskPeers
+	File      string                                               // keeps the outboxes across restarts; it has no URLs
+	Log       *slog.Logger
 
 	asked time.Time // when Peers was last called
 
@@ -100,12 +102,10 @@ func (q *Quorum) webhooks() (all []holdfast.Webhook) {
 func (q *Quorum) firing(ctx context.Context) []holdfast.Alert {
 	since, stale := q.Stale()
 	if !stale {
-		return nil
+		return q.fullDisks(ctx)
 	}
-	for _, w := range q.webhooks() {
-		if len(w.Outbox.Firing) > 0 {
-			return []holdfast.Alert{w.Outbox.Firing[0].Alert}
-		}
+	if sent := q.sent(alert.QuorumLost); sent != nil {
+		return sent
 	}
 	if time.Since(since) < QuorumPatience || time.Since(q.asked) < QuorumPatience {
 		return nil
@@ -122,6 +122,38 @@ func (q *Quorum) firing(ctx context.Context) []holdfast.Alert {
 		return nil
 	}
 	return []holdfast.Alert{alert.NoQuorum(snap.NodeName(q.Node), since)}
+}
+
+func (q *Quorum) fullDisks(ctx context.Context) []holdfast.Alert {
+	since, full := q.DisksFull()
+	if !full {
+		return nil
+	}
+	if sent := q.sent(alert.StateDisksFull); sent != nil {
+		return sent
+	}
+	if time.Since(q.asked) < QuorumPatience {
+		return nil
+	}
+	q.asked = time.Now()
+	for id, peer := range q.Peers(ctx) {
+		if peer.Quorum && peer.DiskFull && id < q.Node { // the first of the members sends
+			return nil
+		}
+	}
+	return []holdfast.Alert{alert.DisksFull(since)}
+}
+
+// sent returns the named alert if this member has already reported it.
+func (q *Quorum) sent(name string) []holdfast.Alert {
+	for _, w := range q.webhooks() {
+		for _, f := range w.Outbox.Firing {
+			if f.Alert.Name == name {
+				return []holdfast.Alert{f.Alert}
+			}
+		}
+	}
+	return nil
 }
 
 func (q *Quorum) update(_ context.Context, w holdfast.Webhook, change outboxChange) error {

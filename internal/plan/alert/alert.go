@@ -13,12 +13,14 @@ import (
 
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
 // Names of alerts. docs/operate/monitoring.md describes each.
 const (
 	QuorumLost           = "QuorumLost"
+	StateDisksFull       = "StateDisksFull"
 	NodeDead             = "NodeDead"
 	NodeDegraded         = "NodeDegraded"
 	NetworkPartition     = "NetworkPartition"
@@ -58,7 +60,7 @@ const (
 )
 
 // Firing returns the alerts that snap shows, critical ones first, in a stable order. No two have the same name and subject.
-// It cannot detect the loss of quorum: see NoQuorum.
+// It cannot detect that the state has stopped changing: see NoQuorum and DisksFull.
 func Firing(snap *store.Snapshot, now time.Time) []holdfast.Alert {
 	f := finder{snap: snap, now: now, found: []holdfast.Alert{}, hosts: map[string]time.Time{}}
 	for id, n := range snap.Nodes.All("") {
@@ -87,6 +89,11 @@ func NoQuorum(node string, since time.Time) holdfast.Alert {
 		Summary: "node " + node + " has no quorum, so it cannot deploy or replace replicas",
 		Advice:  "restart the lost members or repair the network; see `holdfast cluster status`",
 	}
+}
+
+// DisksFull returns the alert of a cluster whose members have had no space to write its state since that time.
+func DisksFull(since time.Time) holdfast.Alert {
+	return holdfast.Alert{Name: StateDisksFull, Severity: critical, Since: since, Summary: api.DisksFullText, Advice: api.DisksFullAdvice}
 }
 
 // Overdue reports whether a certificate should have been renewed: less than 14 days, and less than a sixth of its lifetime, are left.

@@ -44,6 +44,9 @@ type Agent struct {
 	mu       sync.Mutex
 	problems []api.Problem
 	rounds   atomic.Uint64 // number of calls to routeLoads
+
+	// DisksFull makes the agent report that the cluster state cannot be written.
+	DisksFull atomic.Bool
 }
 
 // SetProblems sets the problems that the node reports.
@@ -104,7 +107,8 @@ func (a *Agent) serve(ctx context.Context, t testing.TB) {
 // Config returns the agent's server configuration.
 func (a *Agent) Config() server.Config {
 	return server.Config{
-		State: a.Store, Engine: engine{a.Processes, a.Logs, a.Files}, Images: a.Images, Volumes: a.Volumes,
+		DisksFull: func() (time.Time, bool) { return Epoch, a.DisksFull.Load() },
+		State:     a.Store, Engine: engine{a.Processes, a.Logs, a.Files}, Images: a.Images, Volumes: a.Volumes,
 		Router: Router{a.Store}, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return Epoch },
 		Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintln(w, "holdfast_test 1")

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -25,13 +26,22 @@ type disk struct {
 	db     string
 	unlock func()
 
+	full   atomic.Bool   // at the last measurement
+	filled chan struct{} // signaled by each measurement that finds the disk full
+
 	mu    sync.Mutex
 	ahead int64 // offset up to which the database file is preallocated
 }
 
 func newDisk(dir string) *disk {
-	return &disk{dir: dir, db: filepath.Join(dir, "etcd", "member", "snap", "db")}
+	return &disk{dir: dir, db: filepath.Join(dir, "etcd", "member", "snap", "db"), filled: make(chan struct{}, 1)}
 }
+
+// DiskFull reports whether this member had too little disk space to accept writes as the leader, when it last measured.
+func (e *Engine) DiskFull() bool { return e.disk.full.Load() }
+
+// DiskFilled delivers a value after DiskFull has become true. It supports one receiver.
+func (e *Engine) DiskFilled() <-chan struct{} { return e.disk.filled }
 
 // check returns ErrUnavailable when too little space is left to write safely.
 func (d *disk) check() error {
@@ -48,11 +58,22 @@ func (d *disk) need(bytes int64) error {
 	if err != nil {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "%w", err)
 	}
+	d.record(space.Free < reserveBytes)
 	if space.Free < bytes {
 		return holdfast.Errorf(holdfast.ErrUnavailable,
 			"disk of %s is full: %d KiB free, %d KiB needed to write state", d.dir, space.Free>>10, bytes>>10)
 	}
 	return nil
+}
+
+func (d *disk) record(full bool) {
+	d.full.Store(full)
+	if full {
+		select {
+		case d.filled <- struct{}{}:
+		default:
+		}
+	}
 }
 
 // replaced restarts preallocation after the database file was replaced.

@@ -66,12 +66,18 @@ func TestFullDisk(t *testing.T) {
 				t.Fatalf("commit with space left: %v", err)
 			}
 		}
+		if kv.DiskFull() {
+			t.Error("a disk with space left is reported as full")
+		}
 		filler := fill(t, disk)
 		for i := range 50 {
 			err := try(fmt.Sprintf("%d-full-%d", round, i))
 			if !errors.Is(err, holdfast.ErrUnavailable) || !strings.Contains(err.Error(), "is full") {
 				t.Fatalf("commit on a full disk: %v", err)
 			}
+		}
+		if !kv.DiskFull() || len(kv.DiskFilled()) == 0 {
+			t.Error("the full disk is not reported")
 		}
 		if _, _, err := kv.Range(t.Context(), ""); err != nil {
 			t.Errorf("read on a full disk: %v", err)
