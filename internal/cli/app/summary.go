@@ -30,7 +30,7 @@ func summary(ctx context.Context, cli *command.CLI, name string) error {
 		return err
 	}
 	local, t := cli.ServiceHost(ctx), &output.Table{}
-	tlsPort := sync.OnceValue(func() string { return httpsPort(ctx, cli, info.Node) })
+	tlsPort := sync.OnceValue(func() string { return cli.HTTPSPort(ctx, info.Node) })
 	for i := range v.Services {
 		s := &v.Services[i]
 		urls := append(routeURLs(info, s, local, tlsPort), portURLs(s, local)...)
@@ -62,16 +62,6 @@ func unreachable(v api.AppView) error {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "%s is running, but is not fully reachable:\n%s", v.Name, strings.Join(notes, "\n"))
-}
-
-// httpsPort returns the port on which a node serves routes with TLS. It returns 443 if that is unknown, or if HTTPS is off there.
-func httpsPort(ctx context.Context, cli *command.CLI, node string) string {
-	n, err := cli.API().Node(ctx, node)
-	if err != nil {
-		return "443"
-	}
-	_, port, _ := net.SplitHostPort(n.HTTPS) // "off" has no port
-	return cmp.Or(port, "443")
 }
 
 // routeURLs returns a service's gateway URLs. local is the host for routes that have none. tlsPort is called only for routes with TLS.

@@ -270,6 +270,16 @@ func (cli *CLI) ServiceHost(ctx context.Context) string {
 	return host
 }
 
+// HTTPSPort returns the port on which a node serves routes with TLS. It returns 443 if that is unknown, or if HTTPS is off there.
+func (cli *CLI) HTTPSPort(ctx context.Context, node string) string {
+	n, err := cli.API().Node(ctx, node)
+	if err != nil {
+		return "443"
+	}
+	_, port, _ := net.SplitHostPort(n.HTTPS) // "off" has no port
+	return cmp.Or(port, "443")
+}
+
 // EndpointName describes the endpoint that commands are sent to.
 func (cli *CLI) EndpointName() string {
 	c, err := cli.Endpoint()

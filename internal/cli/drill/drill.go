@@ -4,8 +4,8 @@ package drill
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -33,6 +33,7 @@ const (
 type drill struct {
 	url   string
 	host  string
+	tls   *tls.Config // nil unless url is the default for a host with TLS
 	rate  float64
 	on    string // node
 	dead  time.Duration
@@ -85,7 +86,7 @@ func Command(cli *command.CLI) *cobra.Command {
 		RunE:              func(cmd *cobra.Command, names []string) error { return runDrill(cmd.Context(), cli, names[0], d) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&d.url, "url", "", "URL to GET (default: the service's first route, on port 80 of this node)")
+	f.StringVar(&d.url, "url", "", "URL to GET (default: the service's first route, on port 80 or the HTTPS port of this node)")
 	f.StringVar(&d.host, "host", "", "Host header (default: the route's)")
 	f.Float64Var(&d.rate, "rate", 50, "requests per second")
 	f.StringVar(&d.on, "on", "", "kill this node and everything on it")
@@ -121,8 +122,7 @@ func runDrill(ctx context.Context, cli *command.CLI, service string, d drill) er
 	if err != nil {
 		return err
 	}
-	client := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: 256}}
-	ask := load.Get(client, d.url, http.Header{"Host": {d.host}})
+	ask := d.request()
 	if d.url != "" {
 		if err := ask(ctx); err != nil {
 			return holdfast.Errorf(holdfast.ErrUnavailable, "nothing was killed: %s is already failing: %w; choose another URL with --url", d.url, err)
@@ -186,29 +186,6 @@ func (d drill) checkHarm(service string, p *api.FaultOutcome) error {
 	}
 	return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: holdfast safety predicts for %s when %s: lost: %s; clients wait %s; use --force to run the drill anyway",
 		service, p.Fault, p.Lost, p.Until)
-}
-
-// chooseTarget determines the request that the drill uses as load.
-func chooseTarget(ctx context.Context, cli *command.CLI, d *drill, victim api.ReplicaView) error {
-	if d.url != "" {
-		return nil
-	}
-	routes, err := cli.API().Routes(ctx)
-	if err != nil {
-		return err
-	}
-	for _, r := range routes {
-		if r.App == victim.App && r.Service == victim.Service {
-			host := "127.0.0.1"
-			if cli.IsRemote() {
-				host = cli.ServiceHost(ctx)
-			}
-			d.url = "http://" + host + cmp.Or(r.Route.PathPrefix, "/")
-			d.host = cmp.Or(d.host, r.Route.Host)
-			return nil
-		}
-	}
-	return nil
 }
 
 // predictedOutcome returns the outcome that `holdfast safety` predicts for a fault, or nil if the service
