@@ -359,7 +359,7 @@ func (s *Store) Inspect(name string) (Info, error) {
 	}
 	info, err := s.read(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return Info{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s is not on this node", name)
+		return Info{}, holdfast.Errorf(holdfast.ErrNotFound, "no volume %q", name)
 	}
 	return info, err
 }

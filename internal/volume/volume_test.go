@@ -278,3 +278,10 @@ func TestCreate(t *testing.T) {
 		t.Errorf("with another driver: %v", err)
 	}
 }
+
+// Users see this error for a volume that no node has, so it must not suggest that another node has it.
+func TestUnknownVolume(t *testing.T) {
+	if _, err := open(t).Inspect("none"); !errors.Is(err, holdfast.ErrNotFound) || err.Error() != `no volume "none"` {
+		t.Errorf("got %v", err)
+	}
+}
