@@ -204,6 +204,14 @@ func TestListsOfAnApp(t *testing.T) {
 		{"volumes --format json api", `{"Driver":"local","Mountpoint":"/data","Name":"arcade_data","Scope":"local"}` + "\n"},
 		{"port web 80", "0.0.0.0:8080\n"},
 		{"port --index 2 web 80", "0.0.0.0:8080\n"},
+		{"port web 80 --json", `{
+  "target": 80,
+  "published": 8080,
+  "hostIP": "0.0.0.0",
+  "protocol": "tcp",
+  "mode": "ingress"
+}
+`},
 		{"version --short", "1.2.3\n"},
 		{"version --format json", `{"version":"1.2.3"}` + "\n"},
 		{"stats --no-stream --interval 100ms --format {{.PIDs}} api", "3\n"},

@@ -43,8 +43,8 @@ func printPort(ctx context.Context, cli *command.CLI, ref string, port uint16, p
 	var there []string
 	for _, p := range r.Ports {
 		if p.Target == port && p.Protocol == protocol {
-			cli.Printf("%s\n", net.JoinHostPort(cmp.Or(p.HostIP, "0.0.0.0"), strconv.Itoa(int(p.Published))))
-			return nil
+			p.HostIP = cmp.Or(p.HostIP, "0.0.0.0")
+			return cli.PrintResult(p, "%s\n", net.JoinHostPort(p.HostIP, strconv.Itoa(int(p.Published))))
 		}
 		there = append(there, fmt.Sprintf("%d/%s", p.Target, p.Protocol))
 	}
