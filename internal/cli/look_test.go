@@ -151,6 +151,11 @@ func TestCompletion(t *testing.T) {
 		{[]string{"scale", ""}, "record Record a service's request rate for scale simulate simulate Simulate autoscaling on a recorded load api= web="},
 		{[]string{"image", "rm", ""}, "holdfast.local/arcade/api holdfast.local/arcade/api:built nginx:1.27"},
 		{[]string{"history", "web", ""}, ""},
+		{[]string{"ps", "-p", ""}, "arcade"},
+		{[]string{"-p", ""}, "arcade"},
+		{[]string{"cluster", "audit", "-p", ""}, "arcade"},
+		{[]string{"secret", "create", "--app", ""}, "arcade"},
+		{[]string{"service", "history", "arcade", "--app", ""}, "arcade"},
 		{[]string{"completion", ""}, "bash zsh fish"},
 	} {
 		out := r.ok(append([]string{"__complete"}, tt.args...)...)

@@ -38,6 +38,7 @@ func AuditCommand(cli *command.CLI) *cobra.Command {
 	}
 	fl := cmd.Flags()
 	fl.StringVarP(&app, "app", "p", "", "only entries for this app (default: all)")
+	_ = cmd.RegisterFlagCompletionFunc("app", cli.CompleteApp) // the flag exists
 	fl.StringVar(&since, "since", "", "only entries since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
 	fl.StringVarP(&tail, "tail", "n", "all", "number of recent entries to print")
 	fl.BoolVarP(&follow, "follow", "f", false, "keep printing new entries")

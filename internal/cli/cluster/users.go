@@ -54,6 +54,7 @@ func userAddCommand(cli *command.CLI) *cobra.Command {
 	fl := cmd.Flags()
 	fl.StringVar(&f.role, "role", "", "admin, deployer, viewer, allocator or metrics")
 	fl.StringArrayVar(&f.apps, "app", nil, "app the user may access; repeat for several (default: all)")
+	_ = cmd.RegisterFlagCompletionFunc("app", cli.CompleteApp) // the flag exists
 	fl.StringVar(&f.life, "for", "90d", "certificate lifetime: days (90d) or a duration (12h)")
 	fl.StringVar(&f.out, "out", "", "file to write, - for standard output (default: NAME.context)")
 	fl.BoolVar(&f.once, "once", false, "do not allow certificate renewal")
@@ -178,6 +179,7 @@ func userSetCommand(cli *command.CLI) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&role, "role", "", "admin, deployer, viewer, allocator or metrics")
 	f.StringArrayVar(&apps, "app", nil, "app the user may access, replacing the current list; repeat for several")
+	_ = cmd.RegisterFlagCompletionFunc("app", cli.CompleteApp) // the flag exists
 	f.BoolVar(&all, "all-apps", false, "allow access to all apps")
 	return cmd
 }

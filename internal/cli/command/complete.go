@@ -33,6 +33,11 @@ func (cli *CLI) Complete(most int, names NameSource) cobra.CompletionFunc {
 	}
 }
 
+// CompleteApp completes --app. It ignores the arguments, because a service can have the name of its app.
+func (cli *CLI) CompleteApp(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
+	return cli.Complete(-1, AppNames)(cmd, nil, prefix)
+}
+
 // NamesOf returns the name of each element of all.
 func NamesOf[T any](all []T, name func(T) string) (names []string) {
 	for _, v := range all {

@@ -60,6 +60,7 @@ func (cli *CLI) AddProjectFlags(cmd *cobra.Command) {
 		}
 		cmd.Flags().AddFlag(&own)
 	})
+	_ = cmd.RegisterFlagCompletionFunc("app", cli.CompleteApp) // the flag exists
 }
 
 func (cli *CLI) namingFlags() *pflag.FlagSet {

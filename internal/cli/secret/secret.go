@@ -57,6 +57,7 @@ func Command(cli *command.CLI) *cobra.Command {
 func (s *secretCommands) write(create bool, cmd *cobra.Command) *cobra.Command {
 	var r api.SecretRequest
 	cmd.Flags().StringArrayVar(&r.Apps, "app", nil, "app that may mount it; repeat for several")
+	_ = cmd.RegisterFlagCompletionFunc("app", s.CompleteApp) // the flag exists
 	cmd.Args = command.Args(1, 2)
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, given []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if len(given) == 1 {
