@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/holdfast/holdfast/internal/cli/command"
 )
 
 // helpWidth is the number of columns that holdfast --help may use.
@@ -32,6 +34,25 @@ func setHelp(root *cobra.Command, sections []helpSection) {
 		}
 		fmt.Fprint(w, "\nCommon flags: -p/--app, -f/--file, --context, --json. See holdfast COMMAND --help for all flags.\n")
 	})
+}
+
+// addHelpCommand adds cobra's command help, changed to refuse an unknown command and to work without a valid context.
+func addHelpCommand(root *cobra.Command) {
+	root.InitDefaultHelpCmd()
+	help, _, _ := root.Find([]string{"help"}) // it was just added
+	help.Short = "Print the help of a command"
+	help.PersistentPreRun = func(*cobra.Command, []string) {}
+	help.RunE = func(_ *cobra.Command, given []string) error {
+		cmd, rest, err := root.Find(given)
+		if err != nil {
+			return err
+		}
+		if len(rest) > 0 && cmd.HasSubCommands() && len(command.ArgNames(cmd.Use)) == 0 {
+			return command.Unknown(cmd, rest)
+		}
+		cmd.InitDefaultHelpFlag()
+		return cmd.Help()
+	}
 }
 
 func (s helpSection) print(w io.Writer) {

@@ -27,6 +27,22 @@ func TestHelpFitsOnOneScreen(t *testing.T) {
 	clitest.Golden(t, "help.txt", help)
 }
 
+func TestHelpCommand(t *testing.T) {
+	r := newRig(t)
+	if out := r.ok("__complete", ""); strings.Contains(out, "no-help") || !strings.Contains(out, "\nhelp\t") {
+		t.Errorf("completion offers\n%s", out)
+	}
+	r.vars["HOLDFAST_CONTEXT"] = "missing"
+	for _, topic := range []string{"", "volume", "volume export", "scale web"} {
+		if got, want := r.ok(strings.Fields("help "+topic)...), r.ok(strings.Fields(topic+" --help")...); got != want {
+			t.Errorf("help %s printed\n%s\nwant\n%s", topic, got, want)
+		}
+	}
+	if got := r.run("help", "volume", "exprot"); got.code != command.ExitUsage || !strings.Contains(got.errout, `did you mean "export"`) {
+		t.Errorf("help for an unknown command: exit code %d, %s", got.code, got.errout)
+	}
+}
+
 // TestTopLevelSpellingsKeepWorking lists the commands that scripts may use without a noun.
 func TestTopLevelSpellingsKeepWorking(t *testing.T) {
 	const spellings = `agent alerts attach audit bench build cluster completion config console context cp create db disconnect doctor down drill

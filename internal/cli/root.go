@@ -53,12 +53,12 @@ func newRoot(cli *command.CLI) *cobra.Command {
 	root.SetErr(cli.Stderr)
 	root.SetFlagErrorFunc(flagError)
 	root.CompletionOptions.DisableDefaultCmd = true
-	root.SetHelpCommand(&cobra.Command{Hidden: true, Use: "no-help"})
 	cli.AddGlobalFlags(root)
 	root.TraverseChildren = true // flags that name an app may stand before the command, as with docker compose
 	cli.AddComposeFlags(root)
 	cli.AddProjectFlags(root)
 	addCommands(cli, root)
+	addHelpCommand(root)
 	mergeFlags(root)
 	return root
 }
