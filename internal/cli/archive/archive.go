@@ -108,6 +108,19 @@ func Unpack(r io.Reader, dir, rename string) error {
 	}
 }
 
+// SingleFile returns the content of the tar of one regular file, or ErrInvalid if r starts with another kind of entry.
+func SingleFile(r io.Reader) (io.Reader, error) {
+	in := tar.NewReader(r)
+	h, err := in.Next()
+	if err != nil {
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "read the replica's tar: %w", err)
+	}
+	if h.Typeflag != tar.TypeReg {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "copy %s: only a regular file can be written into a FIFO or a device", h.Name)
+	}
+	return in, nil
+}
+
 // localName returns an entry's cleaned name, with the first element optionally replaced by rename.
 func localName(name, rename string) string {
 	name = strings.TrimPrefix(path.Clean("/"+name), "/")

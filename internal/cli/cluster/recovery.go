@@ -46,7 +46,7 @@ func backupCommand(cli *command.CLI) *cobra.Command {
 			if given[0] == "-" {
 				return cli.API().BackupCluster(cmd.Context(), recipients, cli.Stdout)
 			}
-			if err := durable.WriteStream(given[0], func(f *os.File) error { return cli.API().BackupCluster(cmd.Context(), recipients, f) }); err != nil {
+			if err := command.WriteFile(given[0], func(w io.Writer) error { return cli.API().BackupCluster(cmd.Context(), recipients, w) }); err != nil {
 				return err
 			}
 			cli.Note("wrote %s; it contains no volumes", given[0])

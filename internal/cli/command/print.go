@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/holdfast/holdfast/internal/cli/output"
-	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/pkg/api"
 )
 
@@ -135,25 +133,6 @@ func (cli *CLI) ErrStyle() output.Style { return cli.style(cli.Stderr) }
 
 // OutStyle returns the style for standard output.
 func (cli *CLI) OutStyle() output.Style { return cli.style(cli.Stdout) }
-
-// WriteFileAtomic writes r to a file that only its owner can read. On error it leaves no partial file.
-func WriteFileAtomic(file string, r io.Reader) error {
-	f, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return Usagef("export: %s", err)
-	}
-	_, err = io.Copy(f, r)
-	if closing := f.Close(); err == nil {
-		err = closing
-	}
-	if err == nil {
-		err = durable.Rename(f.Name(), file)
-	}
-	if err != nil {
-		os.Remove(f.Name()) //nolint:errcheck // the first error is told
-	}
-	return err
-}
 
 // PrintSample prints one sample of a series: as a line of JSON, as a single table if once is set, or over the previous table.
 func (cli *CLI) PrintSample(screen *output.Redraw, rows any, t *output.Table, once bool) error {

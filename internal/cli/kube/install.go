@@ -21,7 +21,6 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/kube"
 	"github.com/holdfast/holdfast/internal/kube/render"
-	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/pkg/api"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
@@ -247,7 +246,7 @@ func imageCommand(cli *command.CLI) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := durable.WriteStream(output, func(f *os.File) error { return own.Save(f) }); err != nil {
+			if err := command.WriteFile(output, own.Save); err != nil {
 				return command.Usagef("--output: %s", err)
 			}
 			cli.Printf("%s\n", own.Ref)

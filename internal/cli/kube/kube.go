@@ -2,6 +2,7 @@
 package kube
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"path/filepath"
@@ -16,7 +17,6 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/kube"
 	"github.com/holdfast/holdfast/internal/kube/render"
-	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/pkg/holdfast"
 )
 
@@ -137,7 +137,7 @@ func export(ctx context.Context, cli *command.CLI, opt kube.ExportOptions, outpu
 		_, err = cli.Stdout.Write(exported.Manifests)
 		return err
 	}
-	if err := durable.Write(output, exported.Manifests); err != nil {
+	if err := command.CopyToFile(output, bytes.NewReader(exported.Manifests)); err != nil {
 		return command.Usagef("--output: %s", err)
 	}
 	return nil

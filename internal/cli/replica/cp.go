@@ -88,9 +88,25 @@ func copyOut(ctx context.Context, cli *command.CLI, from location, target string
 		if strings.HasSuffix(filepath.ToSlash(target), "/") {
 			return command.Usagef("%s is not a local directory", target)
 		}
+		if info, err := os.Lstat(target); err == nil && !info.Mode().IsRegular() {
+			return copyToSpecialFile(in, target, info.Mode())
+		}
 		dir, name = filepath.Split(target)
 	}
 	return archive.Unpack(in, cmp.Or(dir, "."), name)
+}
+
+// copyToSpecialFile writes the file in a tar into a FIFO or a device. It refuses a symbolic link, because an earlier copy from the
+// replica may have created it.
+func copyToSpecialFile(in io.Reader, target string, mode os.FileMode) error {
+	if mode&os.ModeSymlink != 0 {
+		return command.Usagef("%s is a symbolic link: name its target, or remove it", target)
+	}
+	content, err := archive.SingleFile(in)
+	if err != nil {
+		return err
+	}
+	return command.CopyToFile(target, content)
 }
 
 // copyIn copies into a replica.

@@ -243,7 +243,7 @@ func exportCommand(cli *command.CLI) *cobra.Command {
 				}
 				feed.CloseWithError(err)
 			}()
-			return command.WriteFileAtomic(given[1], check)
+			return command.CopyToFile(given[1], check)
 		}),
 	}
 }

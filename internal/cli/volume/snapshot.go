@@ -97,7 +97,7 @@ func exportCommand(cli *command.CLI) *cobra.Command {
 				_, err := io.Copy(cli.Stdout, tar)
 				return err
 			}
-			return command.WriteFileAtomic(given[1], tar)
+			return command.CopyToFile(given[1], tar)
 		},
 	}
 }
