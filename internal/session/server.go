@@ -296,7 +296,7 @@ func (s *Server) sweep(ctx context.Context) {
 			repairing := v.repairPresence()
 			now := v.time(time.Now())
 			v.sweep(now, time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
-			if repairing || v.expiresBy(now + idleSweepEvery.Milliseconds()) {
+			if repairing || v.expiresBy(now+idleSweepEvery.Milliseconds()) {
 				period = sweepEvery
 			}
 		}
