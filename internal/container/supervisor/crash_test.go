@@ -341,6 +341,10 @@ func TestStoppedSupervisorIsReplaced(t *testing.T) {
 	if err := unix.Kill(first, unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
+	// The signal is asynchronous: until all threads have stopped, the supervisor can still respond.
+	if err := unix.Waitid(unix.P_PID, first, new(unix.Siginfo), unix.WSTOPPED|unix.WNOWAIT, nil); err != nil {
+		t.Fatal(err)
+	}
 	defer func(was time.Duration) { helloTimeout = was }(helloTimeout)
 	helloTimeout = 100 * time.Millisecond
 	w.up()

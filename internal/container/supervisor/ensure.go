@@ -45,6 +45,9 @@ func EnsureRunning(ctx context.Context, cfg Config) (*Client, error) {
 	}
 	pid := c.hungPID(ctx)
 	if pid == 0 {
+		// It may begin to hang just now. The next call then replaces it.
+		ctx, cancel := context.WithTimeout(ctx, 2*startTimeout)
+		defer cancel()
 		return c, c.ensureBuild(ctx)
 	}
 	c.Close()
